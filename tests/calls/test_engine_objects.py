@@ -186,6 +186,16 @@ def test_a_failed_delivery_leaves_no_pieces_and_is_tried_again_for_the_next_call
             assert len(list_pieces(cluster)) == pieces
 
 
+def test_a_call_carries_its_object_after_an_unexpected_error_in_the_delivery(cluster, monkeypatch):
+    reported = []
+    monkeypatch.setattr("threading.excepthook", lambda crash: reported.append(crash.exc_type))
+    cluster.load_at_once = Mock(return_value=resolved("no room"))
+    monkeypatch.setattr(stored_objects, "warn_once", Mock(side_effect=RuntimeError("a broken log handler")))
+    with zlb.Grid(engine=cluster) as grid:
+        echo(grid, grid.put(make_data()))
+    wait_until(lambda: reported == [RuntimeError])
+
+
 def test_a_worker_without_room_or_without_a_store_says_so(monkeypatch):
     monkeypatch.setattr(stored_objects, "Space", Mock(side_effect=OSError("read-only")))
     monkeypatch.setattr(stored_objects, "upkeep", Mock(upkeep, measure_free=lambda: 1000))

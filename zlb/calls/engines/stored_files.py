@@ -50,6 +50,10 @@ class Lacking(NamedTuple):
     digests: list[bytes]
 
 
+ANY_WORKER = ""
+"""The `Delivered.worker` of a batch that may go anywhere."""
+
+
 class Delivered(NamedTuple):
     """The batch can be sent again, preferably to this worker."""
 
@@ -103,7 +107,7 @@ class FileCourier:
                 if self._failures[batch] >= DELIVERY_TRIES or isinstance(error, ZlbError):
                     future.set_exception(error)
                 else:
-                    future.set_result(Delivered(""))
+                    future.set_result(Delivered(ANY_WORKER))
             else:
                 future.set_result(Delivered(lacking.worker))
 

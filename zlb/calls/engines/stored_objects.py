@@ -27,11 +27,12 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, InvalidStateError, wait
 from contextlib import suppress
+from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from zlb.calls.engines.adapters import Cluster, describe_engine_error
 from zlb.calls.engines.engine_worker import name_worker
-from zlb.calls.engines.stored_files import PIECE_BYTES, Delivered, StoredName
+from zlb.calls.engines.stored_files import ANY_WORKER, PIECE_BYTES, Delivered, StoredName
 from zlb.calls.exchange.pickling import CallOnLoad
 from zlb.calls.packing.call_batch import Batch
 from zlb.calls.packing.pickled_calls import flatten_function
@@ -49,6 +50,9 @@ FAILURES_MAX = 3
 SALT_BYTES = 16
 CLOSE_S = 3.0
 """How long the end of a run waits for workers to remove its objects."""
+NOT_STORED = "a worker of the engine cannot store objects of put(), so calls carry them"
+INCOMPLETE = 0
+"""The time of a delivery that has begun and not finished. It lies before every other time."""
 
 Part = bytes | list[StoredName]
 """The content of a blob, or the names of its pieces."""
@@ -70,14 +74,14 @@ class _Object:
         self.salt = os.urandom(SALT_BYTES)
         """Begins each piece, so that removing it takes nothing from an equal object."""
         self.names: list[StoredName] = []
-        """Empty until a batch names it."""
+        """The names of its pieces; empty until a batch names it."""
         self.batches = 0
         """How many batches have used it."""
         self.carrying_batches = 0
-        """How many of the first ones carry it."""
+        """How many of its first batches carry it."""
         self.failures = 0
         self.delivered_at: dict[str, int] = {}
-        """By worker; 0 while it has only some pieces."""
+        """When each worker got the last piece, or `INCOMPLETE`."""
 
     def name_pieces(self, blob: Blob) -> list[StoredName]:
         self.names = self.names or [
@@ -93,10 +97,24 @@ class _Attempts:
         self.sent_at = 0
         self.deliveries: set[tuple[str, _Object]] = set()
         self.has_failed = False
+        """Whether a delivery has failed, so that the batch now carries its objects."""
+
+
+class _Sending(Enum):
+    """How the sending of an object has ended, unless with a `_Failure`."""
+
+    COMPLETE = auto()
+    CANCELLED = auto()
+
+
+class _Failure(NamedTuple):
+    """Why a worker has not stored an object."""
+
+    reason: str
 
 
 class ObjectCourier:
-    """The submitter's side, for one run.
+    """The submitter's deliverer of objects, for one run.
 
     Each refused batch has a thread, and those for one worker take turns. One more thread removes objects, because the
     garbage collector may drop a handle in any thread, including the one that talks to the engine.
@@ -115,7 +133,7 @@ class ObjectCourier:
         self._remover: threading.Thread | None = None
 
     def name_parts(self, batch: Batch, slots: int) -> NamedParts | None:
-        """Return None if the batch is to carry all its data."""
+        """Return the batch's data with names in place of its objects; None if the batch is to carry all its data."""
         objects = self._list_objects(batch)
         if not objects:
             return None
@@ -136,7 +154,7 @@ class ObjectCourier:
         return function, buffers
 
     def deliver(self, batch: Batch, lacking: LackingObjects) -> Future[Delivered]:
-        """The future never fails. Cancelling it ends the delivery."""
+        """Start to send a worker the objects that it lacks. The future never fails, and cancelling it stops that."""
         future: Future[Delivered] = Future()
         arguments = batch, lacking, future
         threading.Thread(target=self._deliver, args=arguments, name="zlb-engine-objects", daemon=True).start()
@@ -179,49 +197,66 @@ class ObjectCourier:
             return self._objects[blob]
 
     def _deliver(self, batch: Batch, lacking: LackingObjects, future: Future[Delivered]) -> None:
+        attempts = self._attempts[batch]
+        preferred = ANY_WORKER
+        try:
+            with self._worker_locks[lacking.worker]:
+                has_sent = self._send_lacking(batch, lacking, future)
+            if has_sent and self._cluster.steals_tasks:  # or the batch might wait there while others are idle
+                preferred = lacking.worker
+        except BaseException:
+            attempts.has_failed = True  # or the batch would ask for the same delivery again
+            raise
+        finally:
+            with suppress(InvalidStateError):  # the batch has been stopped
+                future.set_result(Delivered(preferred))
+
+    def _send_lacking(self, batch: Batch, lacking: LackingObjects, future: Future[Delivered]) -> bool:
+        """Send the objects in turn, until one fails. Return whether any has arrived."""
         worker = lacking.worker
         attempts = self._attempts[batch]
-        preferred = ""
-        with self._worker_locks[worker]:
-            for blob, known in self._list_objects(batch).items():
-                has_arrived = known.delivered_at.get(worker, 0) > attempts.sent_at  # for another batch
-                if has_arrived or known.names not in lacking.objects or known.failures >= FAILURES_MAX:
-                    continue
-                if (worker, known) in attempts.deliveries:
-                    reason = "its store does not keep them"
-                else:
-                    attempts.deliveries.add((worker, known))
-                    reason = self._send(blob, known, worker, future)
-                if reason:
+        has_sent = False
+        for blob, known in self._list_objects(batch).items():
+            has_arrived = known.delivered_at.get(worker, INCOMPLETE) > attempts.sent_at  # for another batch
+            if has_arrived or known.names not in lacking.objects or known.failures >= FAILURES_MAX:
+                continue
+            outcome: _Sending | _Failure
+            if (worker, known) in attempts.deliveries:
+                outcome = _Failure("its store does not keep them")
+            else:
+                attempts.deliveries.add((worker, known))
+                outcome = self._send(blob, known, worker, future)
+            match outcome:
+                case _Sending.COMPLETE:
+                    has_sent = True
+                case _Sending.CANCELLED:
+                    break
+                case _Failure(reason):
                     known.failures += 1
                     attempts.has_failed = True
-                    text = (
-                        f"a worker of the engine cannot store objects of put(), so calls carry them: {reason}"
-                    )
-                    warn_once("engine objects", text)
+                    warn_once("engine objects", f"{NOT_STORED}: {reason}")
                     break
-                if self._cluster.steals_tasks:  # or the batch might wait there while other workers are idle
-                    preferred = worker
-        with suppress(InvalidStateError):  # the batch has been stopped
-            future.set_result(Delivered(preferred))
+        return has_sent
 
-    def _send(self, blob: Blob, known: _Object, worker: str, future: Future[Delivered]) -> str:
-        """Return the reason if it fails."""
-        known.delivered_at[worker] = 0
+    def _send(
+        self, blob: Blob, known: _Object, worker: str, future: Future[Delivered]
+    ) -> _Sending | _Failure:
+        """Store the pieces of one object on a worker."""
+        known.delivered_at[worker] = INCOMPLETE
         remaining = blob.size
         try:
             for piece in _cut(blob):
                 if future.cancelled():
-                    return ""
+                    return _Sending.CANCELLED
                 reason: str = self._call(worker, store_piece, known.salt + piece, remaining).result()
                 if reason:
                     self._call(worker, remove_pieces, known.names).result()
-                    return reason
+                    return _Failure(reason)
                 remaining -= len(piece)
         except Exception as error:  # noqa: BLE001 - any error of any engine, such as the loss of the worker
-            return describe_engine_error(error)
+            return _Failure(describe_engine_error(error))
         known.delivered_at[worker] = time.perf_counter_ns()
-        return ""
+        return _Sending.COMPLETE
 
     def _remove_dropped(self) -> None:
         removals: list[Future[Any]] = []
@@ -254,8 +289,9 @@ def read_parts(parts: NamedParts) -> tuple[bytes, tuple[bytes, ...]] | LackingOb
         if isinstance(part, bytes):
             return part
         content = _read_object(part)
-        if not content:
+        if content is None:
             lacking.append(part)
+            return b""
         return content
 
     function, buffers = (tuple(map(read, some)) for some in parts)
@@ -264,22 +300,26 @@ def read_parts(parts: NamedParts) -> tuple[bytes, tuple[bytes, ...]] | LackingOb
     return flatten_function(*function), buffers
 
 
-def _read_object(names: Sequence[StoredName]) -> bytes:
-    """Return nothing unless all pieces are here and intact."""
+def _read_object(names: Sequence[StoredName]) -> bytes | None:
+    """Return the content of an object; None unless all its pieces are here and intact."""
     pieces = []
     for digest, size in names:
         try:
             piece = Space().read(digest, size)
         except OSError:  # the delivery reports what is wrong with the store
-            return b""
+            return None
         if piece is None:
-            return b""
+            return None
         pieces.append(memoryview(piece)[SALT_BYTES:])
     return b"".join(pieces)
 
 
 def store_piece(piece: bytes, remaining: int) -> str:
-    """Return the reason if it fails, because Dask would log an exception. `remaining` includes this piece."""
+    """Add a piece to this machine's store. `remaining` counts the object's bytes from this piece on.
+
+    Return why that has failed, or an empty text. Dask would log an exception, and submitters of other releases read
+    the answer.
+    """
     needed = 2 * remaining  # calls may need the disk too
     try:
         upkeep.trim_if_due()
