@@ -100,7 +100,7 @@ def _load_proven(name: str, make: Callable[[ModuleType, CpuVariant], L]) -> L | 
         for variant, successor in zip(variants, successors, strict=True):
             loop = make(words_compiled, variant)
             fault = loop.find_fault()
-            if not fault:
+            if fault is None:
                 return loop
             log_once(
                 f"the {variant.name} loop for {name} failed its self-test (it missed {fault}); using {successor}"

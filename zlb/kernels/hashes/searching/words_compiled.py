@@ -25,6 +25,8 @@ from zlb.kernels.interface import Pattern
 
 TEXT_BYTES_MAX = 1 << 22
 """The longest text of one call. A part of a list is longer only if one of its words has megabytes."""
+UNUSED = 0
+"""The address of the table that a loop does not read: it has either `tests` or a `filter`."""
 
 
 class _Scratch(threading.local):
@@ -84,8 +86,10 @@ class WordLoop:
     def _use_test(self, test: WordTest) -> None:
         if test.listed:
             self._tables["filter"] = DigestFilter(test, self._tested_as.byteorder).table
+            self._numbers["tests"] = UNUSED
         else:
             self._tables["tests"] = pack_tests(self._tested_as, test, ())
+            self._numbers["filter"] = UNUSED
 
     def find(self, content: bytes, start: int, stop: int) -> tuple[int, dict[int, bytes]]:
         """Return the number of words in `content[start:stop]`, and by index those that may be hits.
@@ -103,17 +107,17 @@ class WordLoop:
         text[size : text_bytes + MARGIN] = filling + bytes(MARGIN)
         tables = self._tables | {"text": text, "starts": starts, "passed": passed}
         values = {name: get_address(table) for name, table in tables.items()}
-        values.update(self._numbers, text_bytes=text_bytes)
-        frame = array("Q", [values.get(name, 0) for name in FRAME])
+        values.update(self._numbers, text_bytes=text_bytes, lines=0)
+        frame = array("Q", [values[name] for name in FRAME])
         count = self._loop.call(get_address(frame))
         lines = frame[FRAME.index("lines")]
         indices = passed[: bisect_left(passed, lines, hi=count)]
         return lines, {at: content[start + starts[at] : start + starts[at + 1] - 1] for at in indices}
 
-    def find_fault(self) -> str:
-        """Plant one digest at a time, in each lane and for each place in a block at which a word can end.
+    def find_fault(self) -> str | None:
+        """Test the loop, and return what it has missed; None if it passes.
 
-        Return what the loop has missed, or nothing.
+        One digest is planted at a time, in each lane and for each place in a block at which a word can end.
         """
         puzzle = self._puzzle
         size = self._tested_as.block_bytes
@@ -133,7 +137,7 @@ class WordLoop:
             lines, found = tried.find(text, 0, len(text))
             if lines != len(words) or found.get(at) != words[at]:
                 return f"a word of {at} bytes"
-        return ""
+        return None
 
 
 class TextScan:
@@ -155,17 +159,17 @@ class TextScan:
         outputs = zip(self._patterns, frame[2:], strict=True)
         return lines, {pattern for pattern, is_seen in outputs if is_seen or pattern in rest}
 
-    def find_fault(self) -> str:
-        """Plant a line end and a pattern in each lane. Return what the loop has missed, or nothing."""
+    def find_fault(self) -> str | None:
+        """Test the loop with a line end and a pattern in each lane. Return what it has missed; None if it passes."""
         for lane in range(SCAN_BYTES):
             pattern = self._patterns[lane % len(self._patterns)]
             text = b"x" * lane + b"\n".ljust(SCAN_BYTES, b"x") + pattern.ljust(3 * SCAN_BYTES, b"x")
             lines, seen = self(text, 0, len(text))
             if lines != text.count(b"\n") or pattern not in seen:
                 return f"a byte in lane {lane}"
-        return ""
+        return None
 
 
 def _locate(content: bytes) -> int:
-    """Like `get_address`, for bytes."""
+    """Return the address of the first byte. `get_address` takes only writable buffers."""
     return ctypes.c_size_t.from_buffer(ctypes.c_char_p(content)).value
