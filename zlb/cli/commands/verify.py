@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -152,8 +151,8 @@ def _read_certificate(path: Path) -> SignedCertificate:
     try:
         return decode_records(unwrap())
     except CertificateError as error:
-        if file_lines and (found := re.fullmatch(r"line (\d+): (.*)", str(error))):
-            raise InputError(str(path), found[2], file_lines[int(found[1]) - 1]) from None
+        if file_lines:
+            raise InputError(str(path), error.problem, file_lines[error.line - 1]) from None
         raise InputError(str(path), str(error)) from None
 
 

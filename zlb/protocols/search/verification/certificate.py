@@ -59,6 +59,15 @@ _HEX = r"^([0-9a-f]{2})*\Z"
 class CertificateError(ValueError):
     """The bytes are not a certificate. The text is one line that names the wrong line of the file."""
 
+    def __init__(self, line: int, problem: str) -> None:
+        super().__init__(line, problem)
+        self.line = line
+        """The number of the wrong line, from 1."""
+        self.problem = problem
+
+    def __str__(self) -> str:
+        return f"line {self.line}: {self.problem}"
+
 
 class Certificate(NamedTuple):
     """What a coordinator says about a job that ended with `status`; `key` is its public key.
@@ -95,9 +104,7 @@ def encode(certificate: Certificate, sign: Callable[[bytes], bytes]) -> bytes:
 def decode(data: bytes) -> SignedCertificate:
     """Read a certificate without checking its signature. Raises `CertificateError` for anything else."""
     if len(data) > CERTIFICATE_BYTES_MAX:
-        raise CertificateError(
-            f"line 1: longer than the {CERTIFICATE_BYTES_MAX} bytes a certificate may have"
-        )
+        raise CertificateError(1, f"longer than the {CERTIFICATE_BYTES_MAX} bytes a certificate may have")
     return decode_records(data.splitlines(keepends=True))
 
 
@@ -109,13 +116,13 @@ def decode_records(lines: Iterable[bytes]) -> SignedCertificate:
             signed += line
         elif not line.endswith(b"\n"):
             begun = signed or line.startswith(_FIRST)
-            raise CertificateError(f"line {number}: {_CUT_OFF if begun else 'is not a certificate'}")
+            raise CertificateError(number, _CUT_OFF if begun else "is not a certificate")
         try:
             read(line, is_last=not following)
         except (_Wrong, msgspec.ValidationError) as wrong:
-            raise CertificateError(f"line {number}: {wrong}") from None
+            raise CertificateError(number, str(wrong)) from None
         except UnicodeError:  # msgspec met an escaped lone surrogate
-            raise CertificateError(f"line {number}: is not ASCII") from None
+            raise CertificateError(number, "is not ASCII") from None
     return SignedCertificate(read.certificate(), bytes(signed), read.signature)
 
 
@@ -243,7 +250,7 @@ class _Reader:
     def certificate(self) -> Certificate:
         """Return the certificate once all lines are read."""
         if self._head is None or not self.signature:
-            raise CertificateError(f"line 1: {_CUT_OFF}")
+            raise CertificateError(1, _CUT_OFF)
         return self._head._replace(rows=tuple(self._rows), hits=tuple(self._hits))
 
 
