@@ -14,6 +14,7 @@ from zlb.core.humanize import clip
 from zlb.drivers.bus.link_guard import Rules
 from zlb.drivers.system.host_name import read_host_name
 from zlb.membership.signing_key import fingerprint, is_signed, known_key
+from zlb.protocols.calls.host.driver import LacksPython
 from zlb.wire.call_messages import OTHER_PYTHON, RunOpen
 from zlb.wire.capabilities import CURRENT
 from zlb.wire.job_grant import JobGrant
@@ -87,7 +88,7 @@ class FunctionOwners:
             return "--trust-owner --save"
         return f"--functions-from {fingerprint(key)} --save"
 
-    def check_opening(self, request: RunOpen, signed: bytes) -> str | None:
+    def check_opening(self, request: RunOpen, signed: bytes) -> str | LacksPython | None:
         """See `HostDriver.check_opening`. Only an accepted submitter can make us fetch an interpreter."""
         key = request.submitter_key
         grant = request.grant
@@ -106,7 +107,7 @@ class FunctionOwners:
             return why
         return self._check_interpreter(request)
 
-    def _check_interpreter(self, request: RunOpen) -> str | None:
+    def _check_interpreter(self, request: RunOpen) -> str | LacksPython | None:
         try:
             submitter = self.find_submitter(request.submitter_key, request.environment)
         except OSError as error:

@@ -35,6 +35,7 @@ from zlb.protocols.calls.host.driver import (
     FilesDeleted,
     HostDriver,
     HostEvent,
+    LacksPython,
     PrepareSoftware,
     Report,
     Reported,
@@ -105,7 +106,7 @@ class HostResources(HostDriver):
         self.sessions: dict[int, _SessionResources] = {}
         """By number. `HostedSessions` adds and removes them."""
 
-    def check_opening(self, request: RunOpen, signed: bytes) -> str | None:
+    def check_opening(self, request: RunOpen, signed: bytes) -> str | LacksPython | None:
         return self.owners.check_opening(request, signed)
 
     def is_confined(self, key: bytes) -> bool:

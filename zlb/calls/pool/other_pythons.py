@@ -6,6 +6,7 @@ import re
 import time
 
 from zlb.calls.pool.environments import RunEnvironment
+from zlb.protocols.calls.host.driver import LacksPython
 from zlb.wire.call_messages import FETCHING_PYTHON
 
 SUPPORTED = re.compile(r"3\.(1[1-9]|[2-9][0-9])")
@@ -26,10 +27,10 @@ class OtherPythons:
         self._causes: dict[str, str] = {}
         """Why the last finished search has failed; empty if it has not."""
 
-    def explain_refusal(self, version: str, mismatch: str) -> str | None:
-        """Return `mismatch` with the cause if that version is unavailable, else an empty text; None if unknown yet."""
+    def explain_refusal(self, version: str, mismatch: str) -> str | LacksPython | None:
+        """Answer like `HostDriver.check_opening`. If that version is missing, the refusal begins with `mismatch`."""
         if not SUPPORTED.fullmatch(version):
-            return mismatch
+            return LacksPython(mismatch)
         search, began = self._searches.get(version) or self._search(version)
         if search.python.done():
             self._causes[version] = str(search.python.exception() or "")
@@ -37,8 +38,9 @@ class OtherPythons:
                 self._search(version)
         if version not in self._causes:
             return FETCHING_PYTHON if time.monotonic() - began > SILENT_S else None
-        cause = self._causes[version]
-        return cause and f"{mismatch} ({cause[:CAUSE_CHARACTERS_MAX]})"
+        if cause := self._causes[version]:
+            return LacksPython(f"{mismatch} ({cause[:CAUSE_CHARACTERS_MAX]})")
+        return ""
 
     def _search(self, version: str) -> tuple[RunEnvironment, float]:
         search = RunEnvironment((), version)

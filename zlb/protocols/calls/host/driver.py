@@ -11,6 +11,8 @@ The real driver is `calls/host/hosted_sessions.py`, and the simulator's is in `t
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from zlb.core.events import CallEvent
 from zlb.core.software import Platform
 from zlb.protocols.calls.channel import BlobData
@@ -37,6 +39,12 @@ from zlb.wire.call_messages import (
 # -- questions
 
 
+class LacksPython(NamedTuple):
+    """The refusal of a request because the peer does not have its version of Python."""
+
+    why: str
+
+
 class HostDriver:
     """What a `CallHost` may ask its driver. These defaults are for a peer that runs no functions."""
 
@@ -47,7 +55,7 @@ class HostDriver:
     reports_starts = False
     """Whether it implements `list_running`."""
 
-    def check_opening(self, request: RunOpen, signed: bytes) -> str | None:
+    def check_opening(self, request: RunOpen, signed: bytes) -> str | LacksPython | None:
         """Return why a request is refused, or an empty text to accept it. It must have signed the bytes `signed`.
 
         None leaves the request unanswered, so that it is repeated.

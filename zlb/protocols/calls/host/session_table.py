@@ -19,13 +19,13 @@ from msgspec.structs import replace
 
 from zlb.core import limits
 from zlb.core.ids import NodeId
+from zlb.protocols.calls.host.driver import LacksPython
 from zlb.protocols.calls.host.session import ATTACHED, HostedSession, HostedSessionEvent
 from zlb.protocols.calls.host.shared import HostContext
 from zlb.protocols.calls.host.terms import agree_terms
 from zlb.protocols.calls.latest_grants import LatestGrants
 from zlb.wire.call_messages import (
     JOB_MOVED,
-    OTHER_PYTHON,
     TOKEN_BYTES,
     TOO_MANY_RUNS,
     RunOpen,
@@ -71,6 +71,8 @@ class SessionTable:
         refusal = self._host.driver.check_opening(request, signed)
         if refusal is None:
             return None
+        if isinstance(refusal, LacksPython):
+            return self._refuse_python(request, refusal)
         if refusal:
             return self._make_refusal(request, refusal)
         if known := self._find_by_secret(request.secret):
@@ -115,11 +117,15 @@ class SessionTable:
         )
 
     def _make_refusal(self, request: RunOpen, why: str) -> RunOpened:
+        return replace(self._describe_peer(request), refusal=why)
+
+    def _refuse_python(self, request: RunOpen, lack: LacksPython) -> RunOpened:
+        """Return a refusal that invites a trusted submitter to ask again, and to supply its Python."""
         driver = self._host.driver
-        platform = None
-        if why.startswith(OTHER_PYTHON) and not driver.is_confined(request.submitter_key):
-            platform = driver.platform  # invites the submitter to ask again, and to supply its Python
-        return replace(self._describe_peer(request), refusal=why, platform=platform)
+        refusal = self._make_refusal(request, lack.why)
+        if driver.is_confined(request.submitter_key):
+            return refusal
+        return replace(refusal, platform=driver.platform)
 
     def _describe_peer(self, request: RunOpen) -> RunOpened:
         """Return what an acceptance and a refusal have in common."""
