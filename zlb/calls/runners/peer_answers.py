@@ -10,7 +10,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from zlb.core import endpoints as endpoint_syntax
 from zlb.core import humanize
@@ -38,6 +38,20 @@ RefusalKind = Literal["idle volunteer", "other"]
 """The user is told of one refusal of each kind."""
 
 
+class _Refusal(NamedTuple):
+    """Why a peer runs no functions of this program."""
+
+    node: str
+    why: str
+
+    @property
+    def is_fetching_python(self) -> bool:
+        return self.why.endswith(FETCHING_PYTHON)
+
+    def describe(self) -> str:
+        return humanize.shorten(f"{self.node}: {self.why}")
+
+
 class PeerAnswers:
     """The answers to a program's requests for a session. `is_discovering` says whether more are on their way."""
 
@@ -48,8 +62,8 @@ class PeerAnswers:
         """Guards the next four attributes."""
         self.accepted: dict[NodeId, str] = {}
         """Where we reached each peer that has ever accepted. What it advertises may be another machine here."""
-        self._refusals: dict[RefusalKind, str] = {}
-        """The latest one of each kind, as `NODE: WHY`."""
+        self._refusals: dict[RefusalKind, _Refusal] = {}
+        """The latest one of each kind."""
         self._warned: set[RefusalKind] = set()
         self._answered_at = 0.0
         self._link_s = LINK_S_MIN
@@ -63,16 +77,16 @@ class PeerAnswers:
         with self._changed:
             self.accepted[node] = route
             self._refusals = {
-                kind: text for kind, text in self._refusals.items() if not text.startswith(f"{node}: ")
+                kind: refusal for kind, refusal in self._refusals.items() if refusal.node != node
             }
             self._on_changed()
 
     def on_refused(self, node: str, why: str) -> None:
         kind: RefusalKind = "other"
-        if why.endswith((IDLE_VOLUNTEER, IDLE_IN_PROJECT)):
+        if why in (IDLE_VOLUNTEER, IDLE_IN_PROJECT):
             kind = "idle volunteer"
         with self._changed:
-            self._refusals[kind] = f"{node}: {why}"
+            self._refusals[kind] = _Refusal(node, why)
             self._on_changed()
 
     def _on_changed(self) -> None:
@@ -83,11 +97,11 @@ class PeerAnswers:
 
     def _warn_of_refusals(self) -> None:
         for kind, refusal in sorted(self._refusals.items(), reverse=True):
-            if refusal.endswith(FETCHING_PYTHON):  # an acceptance or its cause follows
+            if refusal.is_fetching_python:  # an acceptance or its cause follows
                 continue
             if kind not in self._warned:
                 self._warned.add(kind)
-                log.warning("no functions run on %s", humanize.shorten(refusal))
+                log.warning("no functions run on %s", refusal.describe())
 
     # -- in the program's threads
 
@@ -100,7 +114,7 @@ class PeerAnswers:
             if not self.accepted:
                 # The advice to use volunteers helps most.
                 if refusal := self._refusals.get("idle volunteer") or self._refusals.get("other"):
-                    raise Refused(humanize.shorten(refusal))
+                    raise Refused(refusal.describe())
                 return False
         now = time.monotonic()
         self._link_s = min(max(2 * (now - began), LINK_S_MIN), DISTANT_S)
@@ -141,11 +155,12 @@ class PeerAnswers:
                 break
             self._changed.wait(REFUSED_S)
         if self._is_python_awaited():
-            log.warning("calls are waiting for %s", humanize.shorten(self._refusals["other"]))
+            log.warning("calls are waiting for %s", self._refusals["other"].describe())
             self._changed.wait_for(lambda: not self._is_python_awaited(), FETCH_S)
 
     def _has_answer(self) -> bool:
         return bool(self.accepted or self._refusals)
 
     def _is_python_awaited(self) -> bool:
-        return not self.accepted and self._refusals.get("other", "").endswith(FETCHING_PYTHON)
+        refusal = self._refusals.get("other")
+        return not self.accepted and refusal is not None and refusal.is_fetching_python

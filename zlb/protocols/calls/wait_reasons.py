@@ -6,6 +6,9 @@ tick, and each is reported once it has lasted. That the program's own calls fill
 
 from __future__ import annotations
 
+from enum import Enum, auto
+from typing import NamedTuple
+
 from zlb.core import limits
 from zlb.core.capacity import SLOTS_TAKEN
 from zlb.core.devices import GPUS_TAKEN
@@ -29,6 +32,21 @@ ANNOUNCEMENT_TICKS = 60
 TRANSFERRING = "data is still being transferred"
 
 
+class _Cause(Enum):
+    """What calls wait for, as far as that changes how it is reported."""
+
+    TRANSFER = auto()
+    INSTALLATION = auto()
+    OTHER = auto()
+
+
+class _Reason(NamedTuple):
+    """One reason for waiting, with its text for the user."""
+
+    text: str
+    cause: _Cause = _Cause.OTHER
+
+
 class WaitReasons(Subcore):
     """The part of the scheduler that emits `CallsWait`. It changes nothing in the others."""
 
@@ -39,7 +57,7 @@ class WaitReasons(Subcore):
         self._peers = peers
         self._unplaced = unplaced
         self._software = software
-        self._ticks: dict[str, int] = {}
+        self._ticks: dict[_Reason, int] = {}
         """How long each present reason has lasted. It is replaced as a whole, because other threads read it."""
 
     def on_tick(self, now: int) -> None:
@@ -49,7 +67,7 @@ class WaitReasons(Subcore):
         self._ticks = {reason: self._ticks.get(reason, 0) + 1 for reason in reasons if reason}
         for reason, ticks in self._ticks.items():
             if ticks == self._choose_report_tick(reason):
-                self._emit(CallsWait(reason))
+                self._emit(CallsWait(reason.text))
         if self._is_transferring():
             self._emit(TransferAwaited(is_first=not was_transferring))
 
@@ -57,7 +75,7 @@ class WaitReasons(Subcore):
         """Return what calls have been waiting for, if anything. For any thread."""
         for reason, ticks in self._ticks.items():
             if ticks >= EXPLAIN_TICKS:
-                return reason
+                return reason.text
         return ""
 
     def is_hindered(self) -> bool:
@@ -67,41 +85,43 @@ class WaitReasons(Subcore):
         return any(map(_is_hindered, list(self._peers.sessions.values())))
 
     def _is_transferring(self) -> bool:
-        return any(reason.endswith((TRANSFERRING, INSTALLING)) for reason in self._ticks)
+        return any(reason.cause in (_Cause.TRANSFER, _Cause.INSTALLATION) for reason in self._ticks)
 
-    def _choose_report_tick(self, reason: str) -> int:
-        if reason.endswith(INSTALLING):
+    def _choose_report_tick(self, reason: _Reason) -> int:
+        if reason.cause is _Cause.INSTALLATION:
             if self._software.has_announced:
                 return NEVER
             if self._software.expects_announcement:
                 return ANNOUNCEMENT_TICKS
         return EXPLAIN_TICKS
 
-    def _explain_peer(self, now: int, session: PeerSession) -> str:
+    def _explain_peer(self, now: int, session: PeerSession) -> _Reason | None:
         if not session.attempts and not self._unplaced.attempts:
-            return ""
+            return None
         if session.is_detached:
-            return f"{session.node}: it does not answer, and has {limits.RUN_GRACE_NS // SECOND} s to return"
-        if session.status.reason:
-            return f"{session.node}: {session.status.reason}"
+            grace_s = limits.RUN_GRACE_NS // SECOND
+            return _Reason(f"{session.node}: it does not answer, and has {grace_s} s to return")
+        if reported := session.status.reason:
+            cause = _Cause.INSTALLATION if reported.endswith(INSTALLING) else _Cause.OTHER
+            return _Reason(f"{session.node}: {reported}", cause)
         is_transferring = session.blobs.is_incomplete or session.results
         if is_transferring and session.ended_at < now - TICK_NS:
-            return f"{session.node}: {TRANSFERRING}"
-        return ""
+            return _Reason(f"{session.node}: {TRANSFERRING}", _Cause.TRANSFER)
+        return None
 
-    def _explain_unplaced(self, now: int, attempt: CallAttempt) -> str:
+    def _explain_unplaced(self, now: int, attempt: CallAttempt) -> _Reason | None:
         peers = self._peers
         limit = _describe_limit(attempt.options.wait_ns)
         if not peers.sessions:
-            return f"a peer: none is connected, and they wait {limit}"
+            return _Reason(f"a peer: none is connected, and they wait {limit}")
         awaited = peers.absences.list_awaited(now, attempt)
         if awaited and not peers.quarantine.list_suitable(now, attempt, may_probe=False):
-            return f"{', '.join(awaited)}: no other peer suits them, and they wait {limit}"
+            return _Reason(f"{', '.join(awaited)}: no other peer suits them, and they wait {limit}")
         if not attempt.options.awaits_newcomer:
-            return ""
+            return None
         if why := peers.explain_misfit(attempt.batch.needs):
-            return f"another peer, {limit}, because of what a call asks for: {why}"
-        return ""
+            return _Reason(f"another peer, {limit}, because of what a call asks for: {why}")
+        return None
 
 
 def _describe_limit(wait_ns: int) -> str:
