@@ -37,11 +37,11 @@ class ResultCommit(Record):
     """The bytes of the files that its pages name."""
     attempts_after: int = 0
     attempts_until: int = 0
-    """Its part of the journal, on the machine that has made it."""
+    """These two positions enclose its rows of the table `attempts`, on the machine that has made it."""
 
 
 class CommitLog:
-    """The table in an open journal. Methods raise `sqlite3.Error`, and leave the transaction to the caller."""
+    """The table `commits` of a journal. Methods raise `sqlite3.Error`, and leave the transaction to the caller."""
 
     def __init__(self, db: sqlite3.Connection) -> None:
         self.db = db
@@ -57,14 +57,14 @@ class CommitLog:
         return bool(self.db.execute("SELECT 1 FROM commits WHERE name = ?", [name]).fetchall())
 
     def find_last(self, is_own: bool) -> str:
-        """Return a name, which is empty if there is no such commit."""
+        """Return the name of the latest commit among our own, or among the copied ones; empty if there is none."""
         query = "SELECT name FROM commits WHERE is_own = ? ORDER BY position DESC LIMIT 1"
         for (name,) in self.db.execute(query, [is_own]).fetchall():
             return str(name)
         return ""
 
     def list_own(self, after: str) -> list[ResultCommit]:
-        """Return the next commits, or the first ones if none has the name `after`."""
+        """Return our next commits after the one named `after`, or our first ones if none has that name."""
         query = f"SELECT record FROM commits WHERE {_OWN_AFTER} ORDER BY position LIMIT {COMMITS_PER_QUERY}"
         return [decode(record, ResultCommit) for (record,) in self.db.execute(query, [after]).fetchall()]
 
@@ -80,7 +80,10 @@ class CommitLog:
 
 @contextmanager
 def read_commit_log(folder: Path) -> Iterator[CommitLog]:
-    """The table is created with the job. Raise `FileNotFoundError` once that is deleted, or `ZlbError`."""
+    """Open the commit log of the job in `folder` for reading. It exists from the job's creation on.
+
+    Raise `FileNotFoundError` if the job has been deleted, and `ZlbError` if its journal cannot be read.
+    """
     (folder / JOURNAL).stat()
     with open_to_read(folder / JOURNAL) as db:
         if db is None:

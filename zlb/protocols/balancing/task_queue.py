@@ -58,8 +58,8 @@ JITTER = 0.1
 CANCELLED = "cancelled"
 """The error of a task that nobody needed any more."""
 NEAR_NS_MAX = SECOND
-"""If new work waits longer than that among neighbours, distant peers are candidates, too. What is known of them is up
-to two reports old; below that, choosing by it does more harm than good (docs/guides/tasks.md)."""
+"""If new work would wait longer than this among neighbours, distant peers are candidates too. Their load is hearsay, up
+to two reports old, so a shorter queue may be gone before its report arrives."""
 FALSE_RESULTS_MAX = 3
 """A task fails after this many false results, once no trusted peer is left: the kernel is then the likely cause."""
 

@@ -53,13 +53,13 @@ SETTLED_BEATS = 2
 """Heartbeats after a change until all servers know of it."""
 
 UNLOGGED_BEATS = 8
-"""Heartbeats that do not fit our table, until we take the trackers for dead and ask the other server itself."""
+"""After so many heartbeats that differ from our table, we ask their sender for its rows instead of the trackers."""
 
 FORWARD_AGAIN_NS = 2 * SECOND
 """How long an update may take to reach another server, before we forward one again."""
 
 NAMED_MAX = 8
-"""Sinks that a notice names."""
+"""The most sinks that a notice names."""
 
 
 @dataclass(slots=True)
@@ -71,11 +71,11 @@ class _Sink:
     stamp: tuple[int, int]
     pace: Pace = field(default_factory=Pace)
     unread: int = 0
-    """Pushes since it last said what it has. After `FEED_REPLAY_MAX` it gets no more: perhaps it reads nothing."""
+    """Pushes since it last reported its version. After `FEED_REPLAY_MAX` it gets no more, as it may not be reading."""
 
 
 class PushServer(Core):
-    """Pushes `feed` to its sinks, and agrees with the other servers on who serves which."""
+    """A server that pushes `feed` to its sinks, and agrees with the other servers on who serves which."""
 
     def __init__(self, me: NodeId, listen: str, feed: str, config: PushConfig, rng: random.Random) -> None:
         super().__init__()
@@ -84,22 +84,22 @@ class PushServer(Core):
         self.clients: dict[NodeId, _Sink] = {}
         """Sinks that we push to."""
         self.servers: dict[NodeId, str] = {me: ""}
-        """Servers that live, and where the others listen. Sinks know best where they reach us."""
+        """The endpoint of each live server. Ours is empty, because a sink knows best where it reaches us."""
         self.value = CurrentValue(config.missed_max + SETTLED_BEATS)
         self._forwarded: dict[NodeId, tuple[tuple[int, int], int]] = {}
         """By server: the update that we forwarded last, and when."""
         self._rng = rng
         self._linked: dict[NodeId, str] = {}
-        """Nodes that we have a link with, and where they listen. Servers do, sinks do not."""
+        """The endpoint at which each linked node listens. It is empty for a sink."""
         self._updates: deque[tuple[int, Update]] = deque(maxlen=FEED_REPLAY_MAX)
-        """When we got it, and the update."""
+        """The latest updates, each with the time of its arrival."""
         self._due: list[tuple[int, NodeId]] = []
         self._detector: FailureDetector[NodeId] = FailureDetector(config.silence_ns)
         self._unserved: FailureDetector[str] = FailureDetector(UNSERVED_NS)
         self._lacking: dict[NodeId, int] = {}
         """Heartbeats in a row that did not fit our table, by server."""
         self._referred: dict[NodeId, int] = {}
-        """Load that we have sent to other servers since they last spoke."""
+        """The load of the sinks that we have referred to each server since its last heartbeat."""
         self._beat_at = 0
         self._share_at = self._settled_at = 0
         self._unlogged: dict[str, Subscription] = {}
@@ -113,7 +113,7 @@ class PushServer(Core):
         return self.value.newest
 
     def deadline(self) -> int:
-        """Return the time in ns at which something is due."""
+        """Return when the next heartbeat, timeout of a server or delayed push is due."""
         return min(self._beat_at, self._detector.deadline(), self._due[0][0] if self._due else NEVER)
 
     # -- events
@@ -194,7 +194,8 @@ class PushServer(Core):
         """Take in rows of the trackers' log; all of them if `is_complete`."""
         for row in rows:
             if row.server == self.me and row.sink not in self.clients:
-                if row.epoch >= self.table.find_epoch(row.sink):  # a word of before, that came late
+                # A late row gives us a sink that we no longer serve. Withdraw it, unless a newer row has replaced it.
+                if row.epoch >= self.table.find_epoch(row.sink):
                     self._broadcast([Subscription(row.sink, row.epoch + 1, NOBODY, row.every_ns)])
             elif row.server or row.sink in self.table.by_sink:
                 self._merge(now, row)
@@ -206,7 +207,7 @@ class PushServer(Core):
         return self.flush()
 
     def on_reached(self, node: NodeId, listen: str) -> list[Effect]:
-        """Called when `node` is linked: a server if it listens somewhere, else a sink."""
+        """Note a new link. A node that listens is a server, and gets a heartbeat at once."""
         self._linked[node] = listen
         if listen:
             self._send(node, self._describe(()))
@@ -218,7 +219,7 @@ class PushServer(Core):
             self._detector.hear(now, src)
 
     def on_lost(self, now: int, node: NodeId) -> list[Effect]:
-        """Called when the link with `node` has ended."""
+        """Drop the sink whose link has ended, or take our share of the sinks of such a server."""
         self._linked.pop(node, None)
         if node in self.clients:
             self._emit(Notice(f"sink {node} is gone"))
@@ -325,7 +326,7 @@ class PushServer(Core):
         return servers[choose_least_loaded([Candidate(load) for load in loads], 0, self._rng)]
 
     def _take(self, now: int, row: Subscription, stamp: tuple[int, int]) -> None:
-        """Serve a sink that has that update."""
+        """Begin to serve the sink of `row`, and replay the updates after `stamp` to it."""
         self._merge(now, row)
         sink = NodeId(row.sink)
         self.clients[sink] = _Sink(sink, row, stamp)
@@ -417,7 +418,10 @@ class PushServer(Core):
         self._settled_at = now + SETTLED_BEATS * self.config.heartbeat_ns
 
     def _compare(self, now: int, src: NodeId, message: FeedTable) -> None:
-        """Request all rows of a server if two heartbeats in a row differ from our table; or read the log."""
+        """Request all rows of a server whose heartbeats keep differing from our table.
+
+        If the trackers keep the table, their log is read first.
+        """
         if self.table.summarize(src) == (message.sinks, message.checksum):
             self._lacking[src] = 0
         elif not message.rows or message.is_complete:
@@ -465,6 +469,6 @@ class PushServer(Core):
 
 
 def _name_sinks(rows: Sequence[Subscription]) -> str:
-    """Return the sinks of some rows, or the first of them."""
+    """Return the names of the first `NAMED_MAX` sinks of `rows`, for a notice."""
     named = " ".join(row.sink for row in rows[:NAMED_MAX])
     return f"{named} …" if len(rows) > NAMED_MAX else named
