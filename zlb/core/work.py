@@ -56,7 +56,7 @@ class Serve(NamedTuple):
 
     worker: int
     task: str
-    requests: tuple[tuple[bytes, int], ...]
+    requests: list[tuple[bytes, int]]
     """The packed arguments of each request of the batch, and the greatest size of a result that its client takes."""
     timeout_ns: int
 

@@ -318,7 +318,7 @@ def start_request(runs, sent):
 def test_a_worker_learns_how_large_a_result_an_older_client_takes():
     runs = TaskRuns("p0", Capacity(1), count())
     work = start_request(runs, SentRequest(1, "predict", b"x", 0, 0, True, ()))
-    assert work.requests == ((b"x", OLD_REQUEST_BYTES_MAX),)
+    assert work.requests == [(b"x", OLD_REQUEST_BYTES_MAX)]
 
 
 def test_no_search_is_queued_behind_a_request_in_its_slot():

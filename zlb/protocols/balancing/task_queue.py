@@ -111,7 +111,7 @@ class TaskQueue(Core):
     @property
     def is_empty(self) -> bool:
         """Whether no task has to be seen to any more."""
-        return not self._tasks
+        return not (self._tasks.held or self._tasks.requests)
 
     @property
     def unfinished(self) -> int:
@@ -571,17 +571,14 @@ class TaskQueue(Core):
         return self.flush()
 
     def _start_waiting(self, now: int) -> None:
-        while not self._rests and (held := self._find_first(now)):
+        while self._tasks.waiting and not self._rests:
+            held = next(iter(self._tasks.waiting.values()))
             if not self._may_start(held):
                 break
             if not self._runs.acquire(held, len(self._tasks.waiting)):
                 return
             self._start(now, held)
         self._runs.stop_waiting()
-
-    def _find_first(self, now: int) -> HeldWork | None:
-        """Return the waiting task whose turn it is."""
-        return next(iter(self._tasks.waiting.values()), None)
 
     def _start(self, now: int, held: HeldWork) -> None:
         """Start the first waiting task on the slot that it has got."""
@@ -605,7 +602,7 @@ class TaskQueue(Core):
 
     def _schedule_timers(self, now: int) -> None:
         """Watch neighbours while there are tasks, and schedule the next `_move_waiting` if some may have to move."""
-        has_tasks = bool(self._tasks) or self._view.has_busy_others
+        has_tasks = bool(self._tasks.held or self._tasks.requests) or self._view.has_busy_others
         if has_tasks and not self._is_watching:
             self._detector.excuse(now)
         self._is_watching = has_tasks

@@ -96,6 +96,10 @@ class TaskRuns(Core):
     def stop_waiting(self) -> None:
         self._capacity.withdraw(self)
 
+    def return_slot(self) -> None:
+        """Give back a slot from `acquire` on which nothing has started."""
+        self._capacity.release(self, ONE_SLOT)
+
     def start(self, now: int, held: HeldTask) -> None:
         """Give a task to the slots."""
         held.run_id = RunId(next(self._run_ids))
@@ -108,9 +112,7 @@ class TaskRuns(Core):
         run_id = RunId(next(self._run_ids))
         self.batches[run_id] = RunningBatch(worker, requests, now)
         first = requests[0].sent
-        arguments = tuple(
-            (held.sent.params, min(held.sent.bytes_max, REQUEST_BYTES_MAX)) for held in requests
-        )
+        arguments = [(held.sent.params, min(held.sent.bytes_max, REQUEST_BYTES_MAX)) for held in requests]
         self._run(run_id, Serve(worker, first.task, arguments, first.timeout_ns))
 
     def end_batch(self, now: int, run_id: RunId) -> RunningBatch:
@@ -180,16 +182,14 @@ class TaskTable(Subcore):
         """The one that was given away longest ago comes first."""
         self.moves: Outbox[SentTask] = Outbox()
 
-    def __len__(self) -> int:
-        return len(self.held) + len(self.requests)
-
     def deadline(self) -> int:
         for oldest in self.given.values():
             return min(self.moves.retry_at, oldest.since + REMINDER_NS)
         return self.moves.retry_at
 
     def has_room(self, sent: SentTask | SentRequest) -> bool:
-        return len(self) < TASKS_HELD_MAX and self._held_bytes + len(sent.params) <= TASKS_HELD_BYTES_MAX
+        count = len(self.held) + len(self.requests)
+        return count < TASKS_HELD_MAX and self._held_bytes + len(sent.params) <= TASKS_HELD_BYTES_MAX
 
     def hold(self, task: Task, source: NodeId | None, hops: int) -> HeldTask:
         held = self.held[task.id] = HeldTask(task, source, hops)

@@ -20,6 +20,7 @@ from zlb.tasks.requests.payloads import answer_batch
 from zlb.wire.request_messages import BatchSize
 
 _tasks: dict[str, NamedTask] = {}
+_encode = msgspec.msgpack.Encoder().encode
 
 
 class ImportReport(msgspec.Struct, frozen=True):
@@ -78,8 +79,8 @@ def _find_tasks(modules: Sequence[str], directory: str) -> dict[str, NamedTask]:
 def serve_requests(task: str, requests: Sequence[tuple[bytes, int]]) -> bytes:
     """Return the packed `Served.answers`, which are empty if this process lacks the task."""
     if task not in _tasks:  # the pool has started this process in place of one that has just died
-        return msgspec.msgpack.encode(())
-    return msgspec.msgpack.encode(answer_batch(task, _tasks[task], requests))
+        return _encode(())
+    return _encode(answer_batch(task, _tasks[task], requests))
 
 
 import_tasks.returns_packed = True  # type: ignore[attr-defined]

@@ -158,20 +158,21 @@ def _read_report(batch: Batch, end: BatchEnd) -> ImportReport:
 
 
 def _read_outcome(work: Serve, batch: Batch, end: BatchEnd) -> Served:
-    def end_all(ending: Ending, why: str = "", busy_ns: int = 0) -> Served:
-        return Served(((ending, why.encode()),) * len(work.requests), busy_ns)
-
     if batch.expired:
-        return end_all(Ending.TIMED_OUT, busy_ns=batch.timeout_ns)
+        return _end_all(work, Ending.TIMED_OUT, busy_ns=batch.timeout_ns)
     if isinstance(end, NotRun):
-        return end_all(Ending.HANDED_BACK)
+        return _end_all(work, Ending.HANDED_BACK)
     if isinstance(end, Returned) and isinstance(end.results, bytes) and end.done:
         answers = _read_answers(work, end.results)
-        if answers == ():
-            return end_all(Ending.HANDED_BACK)
-        if answers is not None:
+        if answers:
             return Served(answers, end.busy_ns)
-    return end_all(Ending.LOST, _explain_end(batch, end), batch.ran_ns)
+        if answers is not None:
+            return _end_all(work, Ending.HANDED_BACK)
+    return _end_all(work, Ending.LOST, _explain_end(batch, end), batch.ran_ns)
+
+
+def _end_all(work: Serve, ending: Ending, why: str = "", busy_ns: int = 0) -> Served:
+    return Served(((ending, why.encode()),) * len(work.requests), busy_ns)
 
 
 def _read_answers(work: Serve, packed: bytes) -> tuple[tuple[Ending, bytes], ...] | None:

@@ -41,10 +41,8 @@ class _Group:
     requests: OrderedDict[str, HeldRequest] = field(default_factory=OrderedDict)
     run_ns: int = 0
     """The estimate for one batch that the latest request has brought."""
-
-    def estimate_ns(self, size: int) -> int:
-        batches = -(-len(self.requests) // size)
-        return batches * self.run_ns
+    cost_ns: int = 0
+    """The estimate for all its batches."""
 
 
 class WaitingBatches:
@@ -62,18 +60,22 @@ class WaitingBatches:
         group = self._groups.get(held.kind)
         if group is None:
             group = self._groups[held.kind] = _Group()
-        self.cost_ns -= group.estimate_ns(held.kind.size)
         group.requests[held.id] = held
         group.run_ns = held.run_ns
-        self.cost_ns += group.estimate_ns(held.kind.size)
+        self._update_cost(group, held.kind.size)
 
     def remove(self, held: HeldRequest) -> None:
         group = self._groups[held.kind]
-        self.cost_ns -= group.estimate_ns(held.kind.size)
         del group.requests[held.id]
-        self.cost_ns += group.estimate_ns(held.kind.size)
-        if not group.requests:
-            del self._groups[held.kind]
+        if group.requests:
+            self._update_cost(group, held.kind.size)
+        else:
+            self.cost_ns -= self._groups.pop(held.kind).cost_ns
+
+    def _update_cost(self, group: _Group, size: int) -> None:
+        batches = -(-len(group.requests) // size)
+        self.cost_ns += batches * group.run_ns - group.cost_ns
+        group.cost_ns = batches * group.run_ns
 
     def find_oldest(self, kind: BatchKind) -> HeldRequest | None:
         group = self._groups.get(kind)

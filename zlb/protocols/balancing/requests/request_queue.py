@@ -378,21 +378,21 @@ class RequestQueue(TaskQueue):
             super()._start(now, held)
             return
         batch: list[HeldRequest] = []
-        while len(batch) < held.kind.size and (oldest := self._tasks.waiting_batches.find_oldest(held.kind)):
+        oldest: HeldRequest | None = held
+        while oldest is not None:
             if is_too_late(now, oldest.sent):
                 self._hand_back(now, oldest)
             else:
                 self._tasks.stop_waiting(oldest)
                 batch.append(oldest)
-        self._runs.start_batch(now, self._workers.take_idle(), batch)
-        self._standstill_at = None
-
-    def _find_first(self, now: int) -> HeldWork | None:
-        while first := super()._find_first(now):
-            if isinstance(first, HeldTask) or not is_too_late(now, first.sent):
+            if len(batch) == held.kind.size:
                 break
-            self._hand_back(now, first)
-        return first
+            oldest = self._tasks.waiting_batches.find_oldest(held.kind)
+        if batch:
+            self._runs.start_batch(now, self._workers.take_idle(), batch)
+            self._standstill_at = None
+        else:
+            self._runs.return_slot()
 
     def _send_due(self, now: int) -> None:
         super()._send_due(now)

@@ -61,4 +61,6 @@ class Unconfirmed(Generic[Item]):
     def take_due(self) -> list[tuple[Item, ...]]:
         """Return what is to be sent now, in batches that fit a message."""
         due, self._due = self._due, []
+        if len(due) == 1:  # the usual case, which needs no sizes
+            return [(due[0],)]
         return [tuple(batch) for batch in split_into_batches(due)]
