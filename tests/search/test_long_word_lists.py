@@ -170,7 +170,7 @@ def test_warnings_equal_those_of_a_list_that_is_read_whole(path, caplog):
 
 
 def test_a_list_that_grows_beyond_the_limit_in_utf8_is_refused(path, monkeypatch):
-    monkeypatch.setattr(word_list, "TASK_DATA_BYTES_MAX", 21_000)
+    monkeypatch.setattr(word_list, "DATA_BYTES_MAX", 21_000)
     path.write_text("€€€€\n" * 2000, "utf-16")
     with pytest.raises(ValueError, match="bytes in UTF-8"):
         start(path)

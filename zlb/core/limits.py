@@ -161,7 +161,7 @@ TASK_HOPS_MAX = 4
 """Moves of one task. Two choices need one, the best threshold rule two on average."""
 TASK_VALUE_BYTES_MAX = 160 * 1024
 """The unused `value` of a task's result, as nodes before 0.7.0 bound it."""
-TASK_DATA_BYTES_MAX = 1 << 30
+DATA_BYTES_MAX = 1 << 30
 """Largest argument or result of a Python function, and what a peer keeps of them: an array that comes again is here."""
 DATA_PIECES_MAX = 2_048
 """Pieces of the largest one, of 512 KiB each. Their hashes take 64 KiB."""
@@ -370,7 +370,7 @@ OUTPUT_MANIFEST_BYTES_MAX = 16 << 20
 """The names of one call's output files, which the submitter reads into memory: about 200,000 of them."""
 COMMAND_OUTPUT_BYTES_MAX = 4 << 30
 """The default for stdout, and for stderr, of one command, so that one which prints without end cannot fill the disk."""
-PIPE_BLOCK_BYTES_MAX = TASK_DATA_BYTES_MAX
+PIPE_BLOCK_BYTES_MAX = DATA_BYTES_MAX
 """One block of `zlb run --pipe`, which travels as an argument."""
 PIPE_WINDOW_BYTES = 64 << 20
 PIPE_BLOCKS_PER_SLOT = 2
@@ -806,7 +806,7 @@ assert LEASES_PER_MESSAGE_MAX >= 2 * SLOTS_MAX
 assert NODE_ID_BYTES_MAX >= 13 * CLUSTER_IDS_MAX - 1
 assert SLICE_NS >= 2 * STOP_NS_MAX
 assert FEED_ROWS_LOGGED_MAX >= 2 * NEIGHBOURS_MAX
-assert DATA_PIECES_MAX * FILE_PIECE_BYTES == TASK_DATA_BYTES_MAX
+assert DATA_PIECES_MAX * FILE_PIECE_BYTES == DATA_BYTES_MAX
 assert MESSAGE_BYTES_MAX >= 2 * (ENTRY_BYTES_MAX + BATCH_BYTES_MAX)
 assert (
     1024

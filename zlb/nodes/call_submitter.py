@@ -18,7 +18,7 @@ from zlb.core.effects import Effect
 from zlb.core.endpoints import is_local, is_relayed, split_relayed
 from zlb.core.events import ENDED_FOR_GOOD, DataFetched, Event, FunctionsAnswered, NeighbourLost, NeighbourUp
 from zlb.core.ids import Address, Endpoint, NodeId, find_machine
-from zlb.core.limits import FILE_PIECE_BYTES, INTEGERS_MAX, TASK_DATA_BYTES_MAX
+from zlb.core.limits import DATA_BYTES_MAX, FILE_PIECE_BYTES, INTEGERS_MAX
 from zlb.core.message import Message
 from zlb.core.timers import NEVER
 from zlb.nodes.linked_node import LinkedNode
@@ -146,7 +146,7 @@ class CallSubmitter(LinkedNode):
 
     def offer_blob(self, now: int, blob: BlobData, is_common: bool) -> bytes:
         """Relieve our uplink if a peer has made a blob, or many need it. That costs hashing."""
-        if blob.id in self._offered or blob.is_streamed or blob.size > TASK_DATA_BYTES_MAX:
+        if blob.id in self._offered or blob.is_streamed or blob.size > DATA_BYTES_MAX:
             return self._offered.get(blob.id, b"")
         maker = blob.origin.node if blob.origin and blob.origin.node in self.calls.sessions else None
         if maker or (blob.size > 2 * FILE_PIECE_BYTES and self._is_shared(now, blob, is_common)):

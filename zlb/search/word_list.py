@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, NamedTuple
 
-from zlb.core.limits import TASK_DATA_BYTES_MAX
+from zlb.core.limits import DATA_BYTES_MAX
 from zlb.core.text_input import SNIFF_BYTES, WORD_PATTERNS, InputError, SuspectWords, decode_words
 from zlb.drivers.input_files import CHUNK_BYTES, UnreadableInput, read_chunks
 from zlb.drivers.system.this_process import return_freed_memory
@@ -123,11 +123,11 @@ class WordList:
         with self._path.open("rb") as stream:
             version = _read_version(stream)
             try:
-                for block in decode_words(read_chunks(stream, TASK_DATA_BYTES_MAX, chunk_bytes), source):
+                for block in decode_words(read_chunks(stream, DATA_BYTES_MAX, chunk_bytes), source):
                     size += len(block)
-                    if size > TASK_DATA_BYTES_MAX:
+                    if size > DATA_BYTES_MAX:
                         raise InputError(
-                            source, f"longer than the limit of {TASK_DATA_BYTES_MAX:,} bytes in UTF-8"
+                            source, f"longer than the limit of {DATA_BYTES_MAX:,} bytes in UTF-8"
                         )
                     yield block
             except UnreadableInput as error:

@@ -136,7 +136,7 @@ class BulkData(Core):
         rng: random.Random,
         is_linked: Callable[[NodeId], bool],
         keep_ns: int = KEEP_NS,
-        bytes_max: int = limits.TASK_DATA_BYTES_MAX,
+        bytes_max: int = limits.DATA_BYTES_MAX,
         dial: Callable[[int, list[Endpoint]], list[Effect]] = lambda now, endpoints: [],
         locate: Callable[[NodeId], tuple[str, ...]] = lambda node: (),
     ) -> None:
