@@ -170,7 +170,8 @@ def test_it_reaches_no_socket(peer, call):
 def test_a_trusted_key_is_not_confined_and_its_data_is_not_visible(peer, friend, call):
     with zlb.Grid(peer.endpoint, state_dir=friend) as trusted:
         secret = trusted.put(b"s" * MB)
-        assert trusted.submit(lambda _: (peer.home / "diary").read_text(), secret).result() == "private"
+        diary = peer.home / "diary"
+        assert trusted.submit(lambda _: diary.read_text(), secret).result() == "private"
         seen = call(
             lambda _: {path.read_bytes()[50_000] for path in Path("/zlb-inputs").iterdir()}, b"o" * MB
         )

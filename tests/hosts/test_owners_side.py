@@ -37,6 +37,7 @@ from zlb.membership import grid_owner, machine_checks
 from zlb.membership.added_hosts import AddedHost, read_hosts, store_host, warn_of_expiry
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.member_list import read_members
+from zlb.membership.missing_nodes import NONE_MISSING
 from zlb.protocols.membership.permissions import GridRole
 
 
@@ -197,7 +198,7 @@ def test_the_owner_is_warned_until_an_expiring_host_is_renewed(offline, lab1, ca
 
 @pytest.mark.slow
 def test_doctor_names_a_host_whose_peer_is_silent(offline, lab1):
-    findings = [one for one in machine_checks._check_peers(offline.owner) if one.is_problem]
+    findings = [one for one in machine_checks._check_peers(offline.owner, NONE_MISSING) if one.is_problem]
     assert [one.remedy for one in findings] == ["run zlb grid add me@box"]
 
 

@@ -47,7 +47,8 @@ def wait_for_end(folder):
 def test_each_option_of_a_call_is_stored_or_applied_by_the_submitter():
     of_submitter = {"project_root", "verify", "outputs", "spool", "open_recorder", "release_spare"}
     of_runner = {"check", "hold_files", "measures_memory"}
-    assert set(Options._fields) == {*StoredOptions.__struct_fields__, *of_submitter, *of_runner}
+    of_requests = {"queue_timeout"}
+    assert set(Options._fields) == {*StoredOptions.__struct_fields__, *of_submitter, *of_runner, *of_requests}
 
 
 def test_later_programs_get_instances_of_their_own_classes(desk):

@@ -195,7 +195,8 @@ def test_a_tracker_checks_each_ask(services, caller) -> None:
 
 
 @pytest.mark.slow
-def test_a_tracker_appoints_no_worker_although_it_prefers_the_newest_peer() -> None:
+def test_a_tracker_appoints_no_worker_although_it_prefers_the_newest_peer(monkeypatch) -> None:
+    monkeypatch.setattr("zlb.protocols.tracker.roster.FULL_SAMPLES", 1 << 30)  # the acks are to list both
     with ExitStack() as stack:
         service = Service("tracker", "closed", stack, Hello | TrackerRequest | Heartbeat)
         peers = [

@@ -42,7 +42,7 @@ def stall(scenario, how, seconds):
 @pytest.mark.parametrize(
     ("count", "ran_s", "stall_s", "retries", "starts"),
     [
-        pytest.param(1, 1, 7, 2, 1, id="brief"),
+        pytest.param(1, 1, 5, 2, 1, id="brief"),  # after 7 s, it depends on when the next HELLO is due
         pytest.param(1, 1, 15, 2, 2, id="another slot is idle"),
         pytest.param(1, 1, 15, 0, 1, id="at most once"),
         pytest.param(2, 1, 15, 2, 1, id="no slot is free"),
