@@ -69,7 +69,9 @@ defined_tasks: dict[tuple[str, str], NamedTask] = {}
 def task(function: Callable[..., Any], *, batch: int | None = None) -> NamedTask: ...
 @overload
 def task(*, batch: int | None = None) -> Callable[[Callable[..., Any]], NamedTask]: ...
-def task(function: Any = _NO_FUNCTION, *, batch: int | None = None) -> Any:
+def task(
+    function: Any = _NO_FUNCTION, *, batch: int | None = None
+) -> NamedTask | Callable[[Callable[..., Any]], NamedTask]:
     """Have `zlb.Grid` call a function by its name, as a decorator: arguments and results are plain data.
 
     For requests, start peers with `--tasks MODULE`. Other calls need an entry point in the function's package:
