@@ -1,7 +1,9 @@
 """Simulates three trackers and their peers on slow machines with keys, some of which get no CPU for a minute.
 
 Faults: the seed chooses who is starved: most trackers, and any number of peers.
-Invariant: within `RECOVERY_NS` afterwards there is a leader whose roster has all peers, and it stays so.
+The others may seek a coordinator that does not answer, as during a search.
+Invariants: meanwhile the peers with CPU repeat few handshakes with each other. Within `RECOVERY_NS` afterwards there is
+a leader whose roster has all peers, and it stays so.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.faults import stream
 from zlb.sim.engine.protocol_thread import ProtocolThread
 from zlb.sim.engine.world import SimulatedMachine, World, WorldObserver
+from zlb.wire.messages import Hello
 
 PEERS = 40
 SLOWDOWN = 15.0
@@ -32,6 +35,8 @@ SLOWDOWN = 15.0
 SETTLE_NS, STARVED_NS, RECOVERY_NS, STABLE_NS = 20 * SECOND, 60 * SECOND, 15 * SECOND, 10 * SECOND
 LOOK_NS = 250 * MS
 CODED_EVERY = 100
+HELLOS_PER_S_MAX = 0.5
+"""What a peer may send to those that answer: about one HELLO in a period, and some for new links."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +97,11 @@ class RegisteredGrid(WorldObserver):
         leader = self.find_leader()
         return leader is not None and leader.registry.peers.keys() == self.peers.keys()
 
+    def seek(self, name: NodeId, coordinator: str) -> None:
+        peer = self.world.machines[name].node
+        assert isinstance(peer, Peer)
+        peer.neighbours.seek([coordinator])
+
     def starve(self, names: list[NodeId]) -> None:
         for name in names:
             self.world.machines[name].paused_until = self.world.now + STARVED_NS
@@ -117,7 +127,12 @@ def run(seed: int) -> OverloadOutcome:
     with report_failure(grid.world, starved):
         grid.pass_time(SETTLE_NS)
         assert grid.is_whole, "the grid has not formed"
+        working = [name for name in grid.peers if name not in starved]
+        for name in working if rng.random() < 0.5 else ():
+            grid.seek(name, "busy-coordinator")
         grid.starve(starved)
+        hellos = grid.count_kinds(working, working)[Hello]
+        assert hellos <= HELLOS_PER_S_MAX * len(working) * STARVED_NS / SECOND, f"{hellos} HELLOs"
         recovery_ns = grid.measure_recovery_ns()
         assert recovery_ns <= RECOVERY_NS, f"no leader or no whole roster {recovery_ns / SECOND} s later"
     return OverloadOutcome.from_world(grid.world, recovery_ns=recovery_ns)

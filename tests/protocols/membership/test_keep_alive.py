@@ -160,11 +160,17 @@ def test_hello_is_repeated_when_it_has_news_or_may_be_forgotten():
     assert min(peer.count(Hello)) == 1
 
 
-def test_a_peer_that_seeks_a_coordinator_keeps_asking_all_relays():
+def test_a_peer_that_seeks_a_coordinator_asks_one_relay_in_each_period():
     peer = IdleDialler(NeighboursConfig())
+    peer.run(21)
     peer.links.seek({"home"})
-    peer.run(13)
-    assert min(peer.count(Hello)) == 3
+    peer.run(4)
+    assert sum(peer.count(Hello)) == 1
+    peer.run(4 * len(PEERS))
+    assert peer.count(Hello) == [1] * len(PEERS)
+    peer.links.seek(())
+    peer.run(8)
+    assert not any(peer.count(Hello))
 
 
 def test_keep_alives_do_not_keep_a_link_that_nobody_needs():

@@ -7,7 +7,10 @@ has no answer, is enough for it. HELLO is repeated only:
 
 * if it would say something new, or the listener's heartbeat is overdue;
 * on one direct link at a time, in turn, to hear of new members. A node that wants all members asks on one each period,
-  and also at the addresses that it was given, because newcomers arrive at the invitation's address.
+  and also at the addresses that it was given, because newcomers arrive at the invitation's address;
+
+A peer that seeks a relay to a coordinator also takes a turn each period. It must not ask on all links: the coordinator
+may be merely busy, and the whole grid would then repeat all its handshakes.
 
 Waking up costs an idle process several times as much as a message. So peers send their heartbeats when the KEEP_ALIVE
 of their first tracker arrives, and each node gets those of all its neighbours at once. That only ever advances a
@@ -18,10 +21,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from msgspec.structs import replace
+
 from zlb.core.config import NeighboursConfig
 from zlb.core.endpoints import is_relayed
 from zlb.core.ids import Endpoint
 from zlb.core.limits import MS
+from zlb.core.timers import NEVER
 from zlb.protocols.membership.dialler import DialState, Reason
 from zlb.wire.messages import Hello
 
@@ -44,13 +50,13 @@ class HelloTurns:
 
     def __init__(self, calls: Mapping[Endpoint, DialState], config: NeighboursConfig, explore: bool) -> None:
         self._calls, self._explore = calls, explore
-        period_ns = find_period_ns(config)
-        self._rest_ns = (1 if explore else PERIODS_PER_TURN) * period_ns - period_ns // 4
-        self._turn_at = 0
+        self._period_ns = find_period_ns(config)
+        self._last_turn_at = -NEVER
 
-    def find_turn(self, now: int) -> Endpoint | None:
+    def find_turn(self, now: int, is_seeking: bool) -> Endpoint | None:
         """Return the direct link that has had no WELCOME for longest, unless another has just had its turn."""
-        if now < self._turn_at:
+        periods = 1 if self._explore or is_seeking else PERIODS_PER_TURN
+        if now < self._last_turn_at + periods * self._period_ns - self._period_ns // 4:
             return None
         direct = {
             endpoint: call.welcomed_at
@@ -63,6 +69,9 @@ class HelloTurns:
         """Return whether to send `hello` instead of KEEP_ALIVE. `turn` is from `find_turn`."""
         call = self._calls[Endpoint(hello.dialled)]
         if hello.dialled == turn:
-            self._turn_at = now + self._rest_ns
+            self._last_turn_at = now
             return True
-        return hello != call.said or (self._explore and Reason.NAMED in call.reasons)
+        if call.said is None or (self._explore and Reason.NAMED in call.reasons):
+            return True
+        # `wants_circuits` is a question, and no news that the listener must keep.
+        return hello != replace(call.said, wants_circuits=hello.wants_circuits)

@@ -309,7 +309,7 @@ class Links(Core):
         for node in self._detector.find_silent(now):
             self._lose(now, node, SILENT)
         due = [pair for pair in self._dialler.calls.items() if now >= pair[1].hello_at]
-        turn = self._turns.find_turn(now) if due else None
+        turn = self._turns.find_turn(now, self._is_seeking) if due else None
         best_rank = self._quota.find_best_rank() if due else b""
         for endpoint, call in due:
             if call.node is not None and self._linked[call.node].route != endpoint:
@@ -493,7 +493,7 @@ class Links(Core):
         # Not sooner: a busy hub reports a little late, and HELLOs from all its links would make that worse.
         is_overdue = now - neighbour.reported_at >= self.config.silence_ns * 3 // 4
         hello = self._make_hello(endpoint, best_rank)
-        if is_overdue or self._is_seeking or self._turns.needs_hello(now, hello, turn):
+        if is_overdue or self._turns.needs_hello(now, hello, turn):
             call.wait_ns = period_ns // 2  # for the same reason, a late WELCOME is not hurried
             return False
         if not self.has_heartbeat:
