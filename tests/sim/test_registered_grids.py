@@ -65,6 +65,14 @@ def test_full_gossip_does_not_follow_the_pace():
     assert gossip.deadline() == 500 * MS
 
 
+@pytest.mark.parametrize(("slots", "busy", "is_idle"), [(2, 2, False), (2, 1, True), (0, 0, True)])
+def test_a_peer_knows_whether_a_neighbour_could_use_an_advert(slots, busy, is_idle):
+    peer = settle(2).world.machines["p0"].node
+    report = LoadUpdate("p1", 2**62, 1, 0, 1.0, 0, slots, busy_slots=busy)
+    peer.gossip.on_load_update(0, report)
+    assert peer.worker.subleasing.links.has_idle_neighbour() == is_idle
+
+
 def test_trackers_get_no_further_gossip_while_tasks_are_near():
     grid = settle()
     for name in grid.peers:

@@ -240,7 +240,7 @@ class Peer(MonitoredNode):
             checker,
             rng,
             self.capacity,
-            links=self._offer_link_facts(),
+            links=self._offer_link_facts()._replace(has_idle_neighbour=self.gossip.has_idle_neighbour),
             knows_kernel=self._knows_kernel,
             review_mining=self._setup.review_mining,
             device_probes=self._setup.device_probes,

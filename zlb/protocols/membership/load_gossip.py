@@ -149,6 +149,10 @@ class Gossip(Core):
         """Return whether a neighbour has reported a load, and is not resting."""
         return node in self._view and self._view[node].slots > 0
 
+    def has_idle_neighbour(self) -> bool:
+        """Return whether a peer has reported a free slot, or rests."""
+        return any(one.busy_slots < one.slots or not one.slots for one in self._view.values())
+
     def view(self, now: int) -> dict[NodeId, Load]:
         """Return the loads that were heard within `forget_ns`."""
         since = now - self.config.forget_ns

@@ -52,10 +52,10 @@ M = TypeVar("M")
 # -- offers
 
 
-def test_a_job_is_offered_when_it_was_held_for_offer_ns_and_then_twice_a_second() -> None:
+def test_a_job_is_offered_when_it_was_held_for_offer_ns_and_rarely_while_nobody_asks() -> None:
     it = bench()
-    it.tick(3 * SECOND)
-    assert [at for at, _ in it.published] == [2 * SECOND, 2500 * MS, 3 * SECOND]
+    it.tick(4 * SECOND)
+    assert [at for at, _ in it.published] == [2 * SECOND, 3500 * MS]
     assert it.published[0][1] == JobAdvert("w", 1, 1, "j", "k", 1800, 0, 5, ("c",))
 
 

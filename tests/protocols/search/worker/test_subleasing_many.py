@@ -140,6 +140,15 @@ def test_a_hub_repeats_an_unchanged_advert_less_often(slots, adverts):
     assert count_adverts(hub, 6) == adverts
 
 
+def test_a_peer_without_subworkers_advertises_rarely_until_a_neighbour_is_idle():
+    peer = make_hub()
+    peer.core.subleasing.links = MEMBER._replace(has_idle_neighbour=lambda: False)
+    assert count_adverts(peer, 3) == 1
+    assert count_adverts(peer, 7) == 1
+    peer.core.subleasing.links = MEMBER
+    assert count_adverts(peer, 1) == 1
+
+
 def test_a_hub_keeps_advertising_while_a_subworker_waits():
     hub = make_hub(size=300)
     assert not ask(hub, K, HUB_SLOTS)

@@ -49,6 +49,8 @@ class LinkFacts(NamedTuple):
     """Whether we have so many neighbours that most have no other link. They need not wait for the coordinator."""
     is_volunteer: Callable[[NodeId], bool]
     """Whether a worker's role is below that of a submitter."""
+    has_idle_neighbour: Callable[[], bool] = lambda: True
+    """Whether a neighbour may be looking for work. Only peers know the loads of their neighbours."""
 
 
 NO_LINKS = LinkFacts(

@@ -34,9 +34,12 @@ from zlb.wire.transport_messages import TransferProgress
 
 SUBLEASES_PER_PROCESS = 1 << 20
 """The distance between the first sublease numbers of two incarnations, so that their subleases differ."""
-HUB_ADVERT_PERIODS = 3
-"""A hub repeats an advert that is news to no subworker only after this many periods. That is within `offer_ns`, after
-which a worker forgets that it has heard of a shorter path."""
+QUIET_ADVERT_PERIODS = 3
+"""A hub, and a peer without subworkers, repeat an advert that has no news only after this many periods. That is within
+`offer_ns`, after which a worker forgets that it has heard of a shorter path."""
+BUSY_ADVERT_PERIODS = 12
+"""The same for a peer without subworkers while all its neighbours are busy. In a mesh, all peers advertise to each
+other, which would otherwise be most of their messages."""
 
 
 class Subleasing(Core):
@@ -71,7 +74,7 @@ class Subleasing(Core):
         """Nodes that could hear our adverts."""
         self._offer_at: dict[JobId, int] = {}
         self._published: dict[JobId, tuple[tuple[object, ...], int]] = {}
-        """What the last advert of each job said, and when a hub has to repeat it."""
+        """What the last advert of each job said, and when it was published."""
 
     @property
     def is_busy(self) -> bool:
@@ -262,13 +265,17 @@ class Subleasing(Core):
     def _publish_if_due(self, now: int, job: HeldJob) -> None:
         advert = self._advert(job)
         news = advert.unleased > 0, advert.epoch, advert.priority, advert.ancestors
-        said, repeat_at = self._published.get(job.id, ((), 0))
-        is_repetition = news == said and now < repeat_at
-        is_quiet_hub = self.is_hub(job.id) and not self._servers[job.id].has_underserved
-        if is_repetition and is_quiet_hub:
-            return
-        self._published[job.id] = news, now + HUB_ADVERT_PERIODS * self.config.offer_period_ns
-        self._publish(advert)
+        said, said_at = self._published.get(job.id, ((), 0))
+        if news != said or now >= said_at + self._count_quiet_periods(job.id) * self.config.offer_period_ns:
+            self._published[job.id] = news, now
+            self._publish(advert)
+
+    def _count_quiet_periods(self, job: JobId) -> int:
+        """Return after how many periods an advert without news is repeated."""
+        if not self.count_slots(job):
+            return QUIET_ADVERT_PERIODS if self.links.has_idle_neighbour() else BUSY_ADVERT_PERIODS
+        is_quiet_hub = self.is_hub(job) and not self._servers[job].has_underserved
+        return QUIET_ADVERT_PERIODS if is_quiet_hub else 0
 
     def _advert(self, job: HeldJob) -> JobAdvert:
         # A quorum may be waiting for a peer that is not in our team yet, and that joins it by asking.
