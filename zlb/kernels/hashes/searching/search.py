@@ -12,6 +12,7 @@ import threading
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import nullcontext
 from functools import cache, cached_property
 from itertools import compress
 from operator import not_
@@ -29,6 +30,7 @@ from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.host import cpu_clock
 from zlb.kernels.interface import Found, Hit, KernelError, Pattern, make_hits
 from zlb.kernels.stop_flags import PlainFlagSearch, StopFlag
+from zlb.kernels.switch_interval import SWITCH_INTERVAL
 from zlb.kernels.validation import PATTERNS_MAX, check_request
 
 if TYPE_CHECKING:
@@ -228,7 +230,8 @@ class HashSearch(PlainFlagSearch):
             rest = range(max(integers.start, self._to_integer(segment, at)), integers.stop)
             if stop_flag[0]:
                 return rest.start
-            chosen = self._choose_loop(segment, patterns)
+            with SWITCH_INTERVAL.lengthen() if self._loads_briefly(segment) else nullcontext():
+                chosen = self._choose_loop(segment, patterns)
             if chosen is None:
                 return self._search_by_hashlib(rest, stop_flag, patterns, found)
             finders, finder, call_numbers = chosen
@@ -251,6 +254,11 @@ class HashSearch(PlainFlagSearch):
                     return found.hits[found.hits_max - 1].n + 1
             at = candidates.stopped_at
         return integers.stop
+
+    def _loads_briefly(self, segment: Segment) -> bool:
+        """Return whether a loop has yet to be loaded. Those of numba do not count, because they take seconds."""
+        uses_numba = self._has_moved_to_numba or self._implementation == cpu_variants.NUMBA
+        return segment.key not in self._finders and not uses_numba
 
     def _choose_loop(
         self, segment: Segment, patterns: Sequence[Pattern]
