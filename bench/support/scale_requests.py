@@ -1,4 +1,4 @@
-"""The task of `scale.py`, and its client: `scale_requests.py REPLICAS SECONDS`.
+"""The task of `scale.py`, and its client: `scale_requests.py REPLICAS SECONDS MEAN_SECONDS`.
 
 Arrivals are Poisson, and requests sleep for a lognormal time. The client prints its mean response time in seconds, and
 that of an ideal central queue with the same arrivals.
@@ -15,9 +15,8 @@ import time
 import zlb
 
 UTILISATION = 0.7
-MEAN_S, SIGMA = 1.0, 1.0
-"""All replicas share this machine, which shorter requests would saturate."""
-WARM_UP_S = 0.2
+SIGMA = 1.0
+POLL_S = 0.2
 WARM_UP_ROUNDS_MAX = 50
 Arrivals = list[tuple[float, float]]
 """When each request is due, and how long it sleeps."""
@@ -28,11 +27,11 @@ def nap(seconds: float) -> None:
     time.sleep(seconds)
 
 
-def draw_arrivals(replicas: int, seconds: float) -> Arrivals:
+def draw_arrivals(replicas: int, seconds: float, mean_s: float) -> Arrivals:
     rng = random.Random(1)
-    count = round(seconds * UTILISATION * replicas / MEAN_S)
+    count = round(seconds * UTILISATION * replicas / mean_s)
     durations = [rng.lognormvariate(0, SIGMA) for _ in range(count)]
-    scale = MEAN_S / statistics.mean(durations)
+    scale = mean_s / statistics.mean(durations)
     return sorted((rng.uniform(0, seconds), scale * duration) for duration in durations)
 
 
@@ -45,11 +44,11 @@ def simulate_central_queue(replicas: int, arrivals: Arrivals) -> float:
     return statistics.mean(responses)
 
 
-def warm_up(requests: zlb.Grid, replicas: int) -> None:
+def warm_up(requests: zlb.Grid, replicas: int, mean_s: float) -> None:
     """Wait until each replica has answered."""
     used = set()
     for _ in range(WARM_UP_ROUNDS_MAX):
-        for future in [requests.submit("nap", WARM_UP_S) for _ in range(replicas)]:
+        for future in [requests.submit("nap", mean_s / 2) for _ in range(replicas)]:
             future.result()
             used.add(future.where)
         if len(used) == replicas:
@@ -68,17 +67,17 @@ def play(requests: zlb.Grid, arrivals: Arrivals) -> float:
     for future in futures:
         future.result()
     while len(ends) < len(futures):  # callbacks run after `result` returns
-        time.sleep(WARM_UP_S)
+        time.sleep(POLL_S)
     return statistics.mean(ends) - statistics.mean(at for at, _ in arrivals)
 
 
-def main(replicas: int, seconds: float) -> None:
-    arrivals = draw_arrivals(replicas, seconds)
+def main(replicas: int, seconds: float, mean_s: float) -> None:
+    arrivals = draw_arrivals(replicas, seconds, mean_s)
     with zlb.Grid() as grid:
         requests = grid.options(balance=True)
-        warm_up(requests, replicas)
+        warm_up(requests, replicas, mean_s)
         print(play(requests, arrivals), simulate_central_queue(replicas, arrivals))
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), float(sys.argv[2]))
+    main(int(sys.argv[1]), float(sys.argv[2]), float(sys.argv[3]))

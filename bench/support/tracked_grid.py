@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import shutil
 import signal
@@ -16,6 +15,7 @@ from typing import NamedTuple
 
 from support import common
 from support.real_grid import PEER, PORT, RealGrid, count_sent_bytes
+from support.slow_clock import SLOWDOWN
 from tests.support.grid_machines import Machine
 from zlb.protocols.membership.permissions import GridRole
 from zlb.tracker import known_clusters
@@ -28,8 +28,10 @@ SETTLE_S = 30
 PAUSE_S = 60
 RECOVERY_S = 25
 """The roster is watched for this long after a pause."""
-SEARCH_SIZE, SEARCH_BITS = 4_000_000, 14
-SEARCH_S = 180
+SEARCH_SIZE, SEARCH_EVERY, SEARCH_ITEM_S = 10_000, 33, 0.4
+"""The kernel sleeps, as if each peer had a core of its own."""
+SEARCH_S = REQUESTS_S = 240
+REQUEST_MEAN_S = 1.0
 Process = subprocess.Popen[bytes]
 Rows = Iterator[tuple[str, str]]
 
@@ -55,7 +57,11 @@ class Sighting(NamedTuple):
 class TrackedGrid:
     """Three trackers, a user's machine, and listening peers that serve requests. The first peer is the hub."""
 
-    def __init__(self, stack: ExitStack) -> None:
+    def __init__(self, stack: ExitStack, is_slow: bool = False) -> None:
+        self.slowdown = SLOWDOWN if is_slow else 1
+        """How much slower the clocks of its nodes are."""
+        self.runner = ("-m", "slow_clock") if is_slow else ("-m",)
+        """Python's arguments before the name of a module."""
         self.real = RealGrid(stack)
         self._hub = self.real.machines.add("hub")
         self._invited = (self._hub.endpoint(PORT),)
@@ -67,7 +73,7 @@ class TrackedGrid:
         self.trackers: dict[str, Process] = {}
         for name, machine in machines.items():
             options = "--data", str(machine.state_dir / "log"), "--listen", f"tcp://*:{TRACKER_PORT}"
-            words = "-m", "zlb", "tracker", *options, "--id", name, "--cluster", cluster
+            words = *self.runner, "zlb", "tracker", *options, "--id", name, "--cluster", cluster
             self.trackers[name] = self.real.wait_for(self.real.start(machine, *words), "listening")
         self.peers: list[Process] = []
         self.user.run("-m", "zlb", "jobs", *(f"--tracker={endpoint}" for endpoint in self.endpoints))
@@ -89,13 +95,13 @@ class TrackedGrid:
     def _start_peer(self, machine: Machine) -> None:
         shutil.copy(self.user.state_dir / known_clusters.FILE, machine.state_dir)
         options = "--listen", f"tcp://*:{PORT}", "--tasks", "scale_requests"
-        self.peers.append(self.real.start(machine, *PEER, *options))
+        self.peers.append(self.real.start(machine, *self.runner, *PEER[1:], *options))
         self.real.wait_for(self.peers[-2:][0], "listening")  # two start at a time
 
     @contextmanager
     def watch_roster(self) -> Iterator[Callable[[], list[Sighting]]]:
         """Yield a function that returns what the trackers have said so far."""
-        watcher = self.real.start(self.user, str(common.HERE / "support/scale_roster.py"), *self.endpoints)
+        watcher = self.real.start(self.user, *self.runner, "scale_roster", *self.endpoints)
         self.real.wait_for(watcher, f" {len(self.peers)}\n")
 
         def read() -> list[Sighting]:
@@ -140,11 +146,16 @@ def measure_idle(grid: TrackedGrid, size: int, base: Cost, seconds: float) -> Ro
 
 def measure_requests(grid: TrackedGrid, seconds: float) -> Rows:
     replicas = len(grid.peers)
-    output = grid.user.run(str(common.HERE / "support/scale_requests.py"), str(replicas), str(seconds))
-    mean_s, ideal_s = map(float, output.split())
+    arguments = replicas, grid.slowdown * seconds, grid.slowdown * REQUEST_MEAN_S
+    client = grid.real.start(grid.user, *grid.runner, "scale_requests", *map(str, arguments))
+    code = client.wait(REQUESTS_S)
+    output = grid.real.read_log(client)
+    if code:
+        raise RuntimeError(f"the client has ended with exit code {code}: {output[-2000:]}")
+    mean_s, ideal_s = map(float, output.split()[-2:])
     yield (
         f"{replicas} replicas at 70 % load: mean response",
-        f"{1000 * mean_s:.0f} ms, {mean_s / ideal_s:.2f} times a central queue's",
+        f"{1000 * mean_s / grid.slowdown:.0f} ms, {mean_s / ideal_s:.2f} times a central queue's",
     )
 
 
@@ -169,11 +180,12 @@ def measure_pause(grid: TrackedGrid) -> Rows:
 
 
 def measure_crashes(grid: TrackedGrid) -> Rows:
-    """Kill a third of the peers and the leader once a search has its first hit. hashlib says which hits are right."""
+    """Kill a third of the peers and the leader once a search has its first hit."""
     with grid.watch_roster() as read:
         leader = read()[-1].leader
-    options = "--range", f":{SEARCH_SIZE}", "--difficulty", str(SEARCH_BITS), "--all", "--json"
-    search = grid.real.wait_for(grid.real.start(grid.user, "-m", "zlb", "submit", *options), '"hit"')
+    params = f"--param=seconds=json:{SEARCH_ITEM_S}", f"--param=every=json:{SEARCH_EVERY}"
+    options = "-a", "sleep", *params, "--range", f":{SEARCH_SIZE}", "--all", "--verify", "none", "--json"
+    search = grid.real.wait_for(grid.real.start(grid.user, *grid.runner, "zlb", "submit", *options), '"hit"')
     victims = [*grid.peers[1::3], grid.trackers[leader]]
     for process in victims:
         process.kill()
@@ -181,12 +193,11 @@ def measure_crashes(grid: TrackedGrid) -> Rows:
         raise RuntimeError("the search has ended before the crashes")
     killed_at = time.monotonic()
     code = search.wait(SEARCH_S)
-    took_s = time.monotonic() - killed_at
+    took_s = (time.monotonic() - killed_at) / grid.slowdown
     output = grid.real.read_log(search)
     events = [json.loads(line) for line in output.splitlines() if line.startswith("{")]
     hits = sorted(int(event["n"]) for event in events if event["event"] == "hit")
-    zeros = bytes(SEARCH_BITS // 8)
-    if code or hits != [n for n in range(SEARCH_SIZE) if hashlib.sha256(b"%d" % n).digest().endswith(zeros)]:
+    if code or hits != list(range(0, SEARCH_SIZE, SEARCH_EVERY)):
         raise RuntimeError(
             f"the search has ended with exit code {code} and {len(hits)} hits: {output[-2000:]}"
         )
@@ -202,7 +213,12 @@ def measure_tracked(size: int, seconds: float) -> Rows:
         base = measure_base(grid, seconds)
         yield f"tracker of {FEW_PEERS} idle peers", str(base)
         yield from measure_idle(grid, max(size // 4, FEW_PEERS + 1), base, seconds)
-        yield from measure_requests(grid, seconds)  # more replicas would saturate a small machine
+        yield from measure_requests(grid, seconds)
         yield from measure_idle(grid, size, base, seconds)
         yield from measure_pause(grid)
+    with ExitStack() as stack:  # any work on a hundred peers would saturate two cores
+        grid = TrackedGrid(stack, is_slow=True)
+        grid.grow(size)
+        time.sleep(SETTLE_S / 2)
+        yield from measure_requests(grid, seconds)
         yield from measure_crashes(grid)

@@ -27,15 +27,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from zlb.kernels.host import cpu_clock
 from zlb.kernels.interface import Found, Hit, KernelError, Pattern
+from zlb.kernels.stop_flags import PlainFlagSearch, StopFlag
 from zlb.kernels.validation import PATTERNS_MAX, check_names, check_range, check_request, is_between
-
-if TYPE_CHECKING:
-    import numpy as np
-    import numpy.typing as npt
 
 CAPACITY = 1 << 64
 """One more than the largest integer that can be searched."""
@@ -152,7 +149,7 @@ class Behaviour:
 class Delay:
     """Passes time for one thread: CPU time, without the interpreter lock, if it `spins`; otherwise wall time."""
 
-    def __init__(self, spins: bool, stop_flag: npt.NDArray[np.uint8]) -> None:
+    def __init__(self, spins: bool, stop_flag: StopFlag) -> None:
         self._spins, self._stop_flag = spins, stop_flag
         self._clock = cpu_clock if spins else time.perf_counter
         self._started = self._clock()
@@ -173,7 +170,7 @@ class Delay:
         return False
 
 
-class DummySearch:
+class DummySearch(PlainFlagSearch):
     """Searches for the hits that parameters ask for, in the time that they ask for; implements `SamplingSearch`."""
 
     patterns_max = PATTERNS_MAX
@@ -189,7 +186,7 @@ class DummySearch:
         self,
         start: int,
         stop: int,
-        stop_flag: npt.NDArray[np.uint8],
+        stop_flag: StopFlag,
         hits_max: int,
         patterns: Sequence[Pattern] = (),
     ) -> Found:
@@ -329,7 +326,7 @@ def _matching(start: int, stop: int, patterns: Sequence[Pattern]) -> list[list[i
     """All integers in [start, stop) that match, a list for each pattern; `sampled_word` of many at once."""
     if not patterns:
         return []
-    import numpy as np  # it was imported to make the stop flag
+    import numpy as np
 
     words = _splitmix(np.arange(stop - start, dtype=np.uint64) + np.uint64(start))
     return [[start + at for at in np.flatnonzero(words & mask == value).tolist()] for mask, value in patterns]
