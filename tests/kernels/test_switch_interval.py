@@ -6,6 +6,7 @@ import pytest
 
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes.codegen import compile_cache
+from zlb.kernels.hashes.searching.search import HashSearch
 from zlb.kernels.switch_interval import LOADING_S, SWITCH_INTERVAL
 
 
@@ -45,4 +46,13 @@ def test_only_the_first_use_of_a_loop_has_the_long_interval(monkeypatch):
     assert seen[0] == pytest.approx(LOADING_S)
     seen.clear()
     search(11 * 10**5, 12 * 10**5, bytearray(1), 1)
+    assert seen and max(seen) < 0.001
+
+
+def test_numba_loads_with_the_short_interval(monkeypatch):
+    sys.setswitchinterval(0.0002)
+    monkeypatch.setenv("ZLB_SIMD", "numba")
+    seen = []
+    monkeypatch.setattr(HashSearch, "_choose_loop", lambda *_: seen.append(sys.getswitchinterval()))
+    load_kernel("sha256").prepare({"difficulty": 200}).search(0, 10, bytearray(1), 1)
     assert seen and max(seen) < 0.001
