@@ -18,6 +18,14 @@ def test_every_result_is_collected_once_whatever_crashes():
     )
 
 
+@pytest.mark.parametrize("seed", [142261, 142339])
+def test_an_interrupted_append_behind_that_of_a_lost_keeper_is_not_repeated(seed, monkeypatch):
+    assert jobs.run(seed).fault_counts["moves"]
+    monkeypatch.setattr("zlb.jobs.submitter.collected.Collected.restart_append", lambda *_: None)
+    with pytest.raises(ScenarioFailure, match="appended twice"):
+        jobs.run(seed)
+
+
 def test_a_seed_always_gives_the_same_run():
     assert jobs.run(1) == jobs.run(1)
 

@@ -394,6 +394,12 @@ class Collected:
         query = "SELECT size FROM appends WHERE number = ? AND round = ? AND path = ?"
         return int(self._db.execute(query, key).fetchone()[0])
 
+    def restart_append(self, number: int, round_number: int, path: Path, size: int) -> None:
+        """Commit another size for `begin_append` to return."""
+        row = number, round_number, os.fsencode(path), size
+        self._db.execute("REPLACE INTO appends VALUES (?, ?, ?, ?)", row)
+        self._db.commit()
+
 
 def find_uncollected(state_dir: Path, checkpoint: Path) -> JobFolder | None:
     """Return the latest job of this checkpoint if it is detached, and may have results that are not here yet."""

@@ -196,6 +196,9 @@ class UserFiles:
         self.commit()  # or the next step would commit deliveries that are not flushed
         return self._collected.begin_append(*self._item, target, size)
 
+    def restart_append(self, target: Path, size: int) -> None:
+        self._collected.restart_append(*self._item, target, size)
+
     def has_delivered(self, target: Path) -> bool:
         version = self._collected.find_written(resolve_parent(target))
         return version is not None and version.matches(target.lstat())

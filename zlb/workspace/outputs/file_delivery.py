@@ -63,6 +63,9 @@ class LateDelivery(Protocol):
     def begin_append(self, target: Path, size: int) -> int:
         """Return the size that `target` had at the first try to append this call's lines. It has `size` now."""
 
+    def restart_append(self, target: Path, size: int) -> None:
+        """Note that the append begins at `size`, because the earlier place has the bytes of another attempt."""
+
 
 class ArrivedFile(NamedTuple):
     """A file that is complete under a temporary name."""
@@ -255,7 +258,11 @@ def _append(arrival: ArrivedFile, name: str, late: LateDelivery | None, changes:
         if (repeated := min(size - first_size, draft.stat().st_size - start)) > 0:
             source.seek(start)
             with target.open("rb") as file:
-                start += repeated if has_range(file, first_size, repeated, source) else 0
+                is_ours = has_range(file, first_size, repeated, source)
+            if is_ours:
+                start += repeated
+            elif late:
+                late.restart_append(target, size)
         status = draft.stat()
         mtime_ns = status.st_mtime_ns if is_draft_whole else None
         changes.append(source, start, max(0, status.st_size - start), target, mtime_ns)
