@@ -5,6 +5,7 @@ import os
 import threading
 import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -63,6 +64,29 @@ def test_a_kernel_that_cannot_be_pickled_stays_in_threads(caplog) -> None:
     with zlb.Grid(2) as grid:
         assert len(grid.search(locks, range(1000), until="all").result()) == 10
     assert sum("on one core" in text for text in list_warnings(caplog)) == 1
+
+
+@pytest.mark.parametrize("error", [OSError(12, "Cannot allocate memory"), MemoryError()])
+def test_a_kernel_whose_pickle_has_no_room_stays_in_threads(tmp_path, caplog, monkeypatch, error) -> None:
+    monkeypatch.setattr("zlb.api.kernel_calls.pack_spec", Mock(side_effect=error))
+    with zlb.Grid(2) as grid:
+        assert len(grid.search(make_visitor(tmp_path), range(500), until="all").result()) == 50
+    assert sum("on one core" in text and "memory" in text for text in list_warnings(caplog)) == 1
+
+
+def test_a_kernel_with_a_large_table_is_not_copied_for_each_slot(tmp_path, caplog, monkeypatch) -> None:
+    monkeypatch.setattr("zlb.search.kernel_runs.COPIES_BYTES_MAX", 1_500_000)
+    table = bytes(1_000_000)
+
+    @zlb.kernel
+    def looks_up(n: int) -> bool:
+        (tmp_path / str(os.getpid())).touch()
+        return n % 10 == table[n]
+
+    with zlb.Grid(2) as grid:
+        assert len(grid.search(looks_up, range(1000), until="all").result()) == 100
+    assert [path.name for path in tmp_path.iterdir()] == [str(HERE)]
+    assert sum("on one core" in text and "a copy of its" in text for text in list_warnings(caplog)) == 1
 
 
 def test_a_kernel_that_fails_only_in_workers_stays_in_threads(caplog) -> None:

@@ -72,6 +72,7 @@ class KernelCalls(KernelRuns):
             function = _wrap_kernel(request, check is not None, lacks_modules)
             self._spec = pack_spec(self._hold, options._replace(timeout=None, check=check), function)
             on_failure.pop_all()
+        self.kernel_bytes = sum(blob.size for blob in self._spec.function.blobs)
         self._has_peers = queue.find_referee() is not None
         self._calls: dict[RunId, _SliceCall] = {}
         """Those that have not ended. The runner's thread removes them."""

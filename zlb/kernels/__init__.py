@@ -58,6 +58,8 @@ class UnknownKernel(KernelError):
 
 def register_kernel(kernel: Kernel) -> None:
     """Let `load_kernel` find a kernel, in this process only. Raise KernelError if an installed one has its name."""
+    if _registered.get(kernel.name) is kernel:  # as for each search of a sweep; the check below is slow
+        return
     if kernel.name in kernel_names() and _load_installed(kernel.name) is not kernel:
         raise KernelError(f"a kernel named {kernel.name} is already installed; choose another name")
     _registered[kernel.name] = kernel

@@ -7,6 +7,7 @@ from abc import abstractmethod
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from zlb.core import humanize
 from zlb.core.events import Event, JobProgress
 from zlb.core.ids import RunId
 from zlb.core.work import Outcome, Searched, SearchRange, Work, WorkFailed
@@ -16,10 +17,15 @@ if TYPE_CHECKING:
     from zlb.drivers.kernel_threads import Workers
 
 ONE_CORE = "Python computes this search on one core, because worker processes cannot run its kernel: %s"
+COPIES_BYTES_MAX = 256 << 20
+"""Each worker process gets a copy of the kernel's tables. If those would take more together, the threads go on."""
 
 
 class KernelRuns(RunExecutor):
     """An executor of one search, which also hears that search's events."""
+
+    kernel_bytes = 0
+    """The size of the kernel's pickle, if workers get one."""
 
     @abstractmethod
     def count_slots(self) -> int:
@@ -91,12 +97,22 @@ class LocalKernelRuns(KernelRuns):
         for run_id in self._in_threads:
             self._threads.stop(run_id)
         try:
-            self._calls = self._open_calls()
-        except TypeError as error:  # it cannot be pickled
-            self._has_calls_failed = True
-            logging.getLogger("zlb").warning(ONE_CORE, error)
+            calls = self._open_calls()
+        except (TypeError, OSError, MemoryError) as error:  # it cannot be pickled, or the pickle has no room
+            self._stay_in_threads(str(error) or "out of memory")
+            return
+        if calls.kernel_bytes * self._slots > COPIES_BYTES_MAX:
+            calls.close()
+            self._stay_in_threads(
+                f"each would need a copy of its {humanize.size(calls.kernel_bytes)} of data"
+            )
         else:
-            self._calls.subscribe(self.wake)
+            self._calls = calls
+            calls.subscribe(self.wake)
+
+    def _stay_in_threads(self, reason: str) -> None:
+        self._has_calls_failed = True
+        logging.getLogger("zlb").warning(ONE_CORE, reason)
 
     def _take_from_calls(self) -> tuple[RunId, Outcome] | None:
         while self._calls is not None and (ended := self._calls.take()):
