@@ -19,7 +19,7 @@ def test_commands_name_a_dead_peer_and_dead_trackers_and_keep_their_exit_codes(c
         pause()
     assert peers.code == 0 and [line["node"] for line in peers.events] == [alive.node]
     top = cluster("top", "--once")
-    assert top.code == 0 and notes in top.out
+    assert top.code == 0 and notes == top.err.replace("zlb: ", "") and dead.node not in top.out
     top = cluster("top", "--once", "--json")
     assert [line["node"] for line in top.events] == [alive.node] and dead.node in top.err
 
@@ -39,10 +39,10 @@ def test_without_trackers_the_peers_say_who_has_left(peer, zlb):
     second = peer("--peer", first.endpoint)
     while second.node not in (top := zlb("top", "--once", "--peer", first.endpoint)).out:
         pause()
-    assert "no longer" not in top.out
+    assert "no longer" not in top.err
     second.end(signal.SIGTERM)
     first.wait_for(f"{second.node} left")
     while (
-        f"1 peer no longer answers: {second.node}\n" not in zlb("top", "--once", "--peer", first.endpoint).out
+        f"1 peer no longer answers: {second.node}\n" not in zlb("top", "--once", "--peer", first.endpoint).err
     ):
         pause()  # the last gossip of the first peer may still mention it

@@ -122,8 +122,8 @@ def _add_untracked(jobs: list[JobLine], seen: Observation) -> list[JobLine]:
 
 
 def _describe_absent(watch: GridWatch, seen: Observation, missing: MissingNodes) -> list[str]:
-    """Return lines about hosts, peers and trackers that do not answer. Dead peers have rows in the table."""
-    return [*watch.describe_down(), *watch.add_missing(missing).correct((), seen.dead).describe()]
+    """Return lines about peers and trackers that do not answer. Dead peers have rows in the table."""
+    return watch.add_missing(missing).correct((), seen.dead).describe()
 
 
 def _find_bans(seen: Observation) -> dict[str, str]:
@@ -169,7 +169,6 @@ def _print_lines(
     while not is_over.is_set():
         answer, missing = jobs()
         seen = watch.observe()
-        absent = _describe_absent(watch, seen, missing)
         open_jobs = _add_untracked([] if isinstance(answer, ZlbError) else answer, seen)
         bans = _find_bans(seen)
         if as_json:
@@ -183,12 +182,13 @@ def _print_lines(
             ]
             rows += [*map(job_fields, open_jobs), *map(program_fields, top_view.choose_programs(seen))]
             lines = list(map(shared.as_json, rows))
-            for note in absent:
-                log_once(note)
         else:
             runs.follow(_list_reported(seen), wait=True)
-            lines = top_view.as_lines(seen, open_jobs, runs.runs, runs.problem, absent, bans)
+            lines = top_view.as_lines(seen, open_jobs, runs.runs, runs.problem, watch.describe_down(), bans)
         click.echo("\n".join(lines))
+        # Not on stdout, where a script may look for a name to learn whether that peer is up.
+        for note in _describe_absent(watch, seen, missing):
+            log_once(note)
         if isinstance(answer, ZlbError):
             if once:
                 raise answer
@@ -240,7 +240,7 @@ def _draw(watch: GridWatch, jobs: Jobs, runs: RunWatch, is_over: threading.Event
                     *console.size,
                     runs.runs,
                     runs.problem,
-                    _describe_absent(watch, seen, missing),
+                    [*watch.describe_down(), *_describe_absent(watch, seen, missing)],
                     _find_bans(seen),
                 ),
                 refresh=True,
