@@ -106,6 +106,7 @@ def test_a_handler_that_hangs_does_not_keep_the_peer(start):
     peer = start("--listen=127.0.0.1:*")
     evaluate(peer, "atexit.register(time.sleep, 600)")
     assert peer.end(signal.SIGTERM) == 0
+    peer.wait_for("its exit handlers took over 3 s")
 
 
 @needs_sandbox

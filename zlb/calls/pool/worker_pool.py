@@ -643,8 +643,11 @@ class WorkerPool:
         group.setup_ns = max(group.setup_ns, worker.setup_ns)
         if len(worker.batches) > 1 and (now >= worker.overdue_at or worker.batches[0].stopped):
             group.queue.extendleft(worker.take_back())
-        if worker.is_exiting and now < worker.kill_at:
-            return worker.kill_at
+        if worker.is_exiting:
+            if now < worker.kill_at:
+                return worker.kill_at
+            worker.is_exiting = False
+            log.warning("a worker was killed, because its exit handlers took over %d s", EXIT_NS // SECOND)
         if not worker.batches:
             self._check_idle(now, worker, group)
             return NEVER
