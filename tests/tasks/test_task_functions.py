@@ -72,45 +72,25 @@ def test_a_grid_in_a_task_says_how_to_reach_other_tasks(monkeypatch):
         LocalRequest("unknown_expert")
 
 
-OPENS_A_CONNECTION = """
-near, far = socket.socketpair()
-reader, writer = loop.run_until_complete(asyncio.open_connection(sock=near))
-async def pause():
-    loop.call_soon(far.send, b"row")
-    await reader.read(3)
-"""
-RUNS_IT_IN_A_THREAD = """
-threading.Thread(target=loop.run_forever, daemon=True).start()
-asyncio.run_coroutine_threadsafe(pause(), loop).result()
-"""
 MODULE = """
-import asyncio, socket, threading, zlb
+import asyncio, zlb
 loop = asyncio.new_event_loop()
 asyncio.set_event_loop(loop)
-async def pause():
-    await asyncio.sleep(0)
-{}
 @zlb.task
-async def is_in_own_loop():
-    await pause()
-    return asyncio.get_running_loop() is loop
+async def ask_blocking_client():
+    return await asyncio.to_thread(loop.run_until_complete, asyncio.sleep(0, 42))
 """
 WORKER = """
-import asyncio
 from zlb.calls.task_functions import call_task
 from zlb.tasks.requests.served_tasks import import_tasks
 import_tasks(["model"], ".")
 import model
-call_task(asyncio.run, [asyncio.sleep(0)], {})
-print(call_task(model.is_in_own_loop, (), {}))
+print(call_task(model.ask_blocking_client, (), {}))
 """
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("use", "is_adopted"), [(OPENS_A_CONNECTION, True), (RUNS_IT_IN_A_THREAD, False), ("loop.close()", False)]
-)
-def test_coroutines_run_in_the_loop_of_their_module_if_that_is_usable(tmp_path, use, is_adopted):
-    (tmp_path / "model.py").write_text(MODULE.format(use))
+def test_a_coroutine_can_run_the_loop_of_its_module_in_a_thread(tmp_path):
+    (tmp_path / "model.py").write_text(MODULE)
     printed = subprocess.check_output([sys.executable, "-c", WORKER], cwd=tmp_path, timeout=ENOUGH_S)
-    assert printed.decode().strip() == str(is_adopted)
+    assert printed.decode().strip() == "42"

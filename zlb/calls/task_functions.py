@@ -3,20 +3,14 @@
 from __future__ import annotations
 
 import os
-import sys
 import threading
 import traceback
-import warnings
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from zlb.core.grid_errors import JobFailed, RemoteTraceback
 from zlb.core.humanize import escape_controls
-
-if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
 
 _OWN_FILES = os.path.dirname(os.path.dirname(__file__)) + os.sep
 _this_thread = threading.local()
@@ -27,30 +21,12 @@ def call_task(function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping
     result = function(*args, **kwargs)
     if not isinstance(result, CoroutineType):
         return result
-    return _choose_event_loop().run_until_complete(result)
+    # Not the loop of the task's module: that may be run in a thread later, as blocking clients do.
+    if not hasattr(_this_thread, "loop"):
+        import asyncio  # it is slow to import
 
-
-def note_event_loop() -> None:
-    """Call this after importing tasks, which may have opened connections in the thread's current event loop.
-
-    Later would be too late, because a task that calls `asyncio.run` unsets that loop.
-    """
-    if "asyncio" in sys.modules:
-        _choose_event_loop()
-
-
-def _choose_event_loop() -> AbstractEventLoop:
-    """Return the loop of the earlier coroutines, or else the thread's current one, or else a new one."""
-    import asyncio  # it is slow to import
-
-    loop = getattr(_this_thread, "loop", None)
-    if loop is None:
-        with suppress(RuntimeError), warnings.catch_warnings(action="ignore"):  # the thread has none
-            loop = asyncio.get_event_loop()
-    if loop is None or loop.is_closed() or loop.is_running():  # a module may run it in a thread
-        loop = asyncio.new_event_loop()
-    _this_thread.loop = loop
-    return loop
+        _this_thread.loop = asyncio.new_event_loop()
+    return _this_thread.loop.run_until_complete(result)
 
 
 def describe_failure(error: BaseException, length_max: int) -> tuple[str, str]:

@@ -13,7 +13,7 @@ from typing import Annotated
 import msgspec
 
 from zlb.calls.named_tasks import NamedTask
-from zlb.calls.task_functions import describe_failure, note_event_loop
+from zlb.calls.task_functions import describe_failure
 from zlb.core.limits import DATA_TEXT_MAX, NODE_ID_BYTES_MAX, SERVED_TASKS_MAX
 from zlb.core.message import Key
 from zlb.tasks.requests.payloads import answer_batch
@@ -43,7 +43,6 @@ def import_tasks(modules: Sequence[str], directory: str) -> bytes:
     del sys.argv[1:]  # the worker's own arguments, which a module might parse
     try:
         _tasks.update(_find_tasks(modules, directory))
-        note_event_loop()
         report = ImportReport({name: task.batch or 1 for name, task in _tasks.items()})
     except _WrongModules as error:
         report = ImportReport(failure=str(error), is_usage_error=True)
