@@ -134,5 +134,5 @@ class LocalKernelRuns(KernelRuns):
         work = self._in_threads.pop(run_id)
         reason = self._repeated.pop(run_id, "")
         if reason and isinstance(outcome, Searched) and outcome.stopped_at > work.start:
-            logging.getLogger("zlb").warning(ONE_CORE, reason)
+            self._stay_in_threads(reason)
         return ended

@@ -7,7 +7,7 @@ has no answer, is enough for it. HELLO is repeated only:
 
 * if it would say something new, or the listener's heartbeat is overdue;
 * on one direct link at a time, in turn, to hear of new members. A node that wants all members asks on one each period,
-  and also at the addresses that it was given, because newcomers arrive at the invitation's address;
+  and also at the addresses that it was given, because newcomers arrive at the invitation's address.
 
 A peer that seeks a relay to a coordinator also takes a turn each period. It must not ask on all links: the coordinator
 may be merely busy, and the whole grid would then repeat all its handshakes.
