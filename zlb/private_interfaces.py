@@ -13,6 +13,7 @@ Without these, Python itself raises an error that names them:
 
     _thread.RLock, futures._base      the lock and the states of a future             future.py
     sys._getframe, os._Environ        find out who reads an environment variable      program/common/reports.py
+    atexit._clear                     closes a worker's files without its handlers    worker/clean_exit.py
     _winapi                           the pipes of a worker on Windows                drivers/system/workers/
 
 These only save time or give a warning, so zlb works without them. `tests/test_private_interfaces.py` notices the loss:

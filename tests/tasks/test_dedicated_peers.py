@@ -19,7 +19,12 @@ import atexit, gc, os, threading, time, zlb
 while os.path.exists(os.environ.get("LOADING", "")):
     time.sleep(0.01)
 rows = open(os.environ.get("ROWS", os.devnull), "w")
-atexit.register(print, "handler has run")
+
+class Farewell:
+    def __del__(self):
+        print("module has ended")
+
+farewell = Farewell()
 
 class Upgraded:
     def find_spec(self, name, *_):
@@ -88,33 +93,33 @@ def test_requests_only_needs_tasks(zlb):
 @pytest.mark.parametrize(
     "leftover",
     [
-        "atexit.register(lambda: time.sleep(1.1) or rows.write('row'))",
+        "rows.write('row'), atexit.register(rows.truncate, 0)",
         "rows.write('row'), threading.Thread(target=lambda: time.sleep(600)).start()",
         "rows.write('row'), threading.Thread(target=lambda: time.sleep(600), daemon=True).start()",
     ],
-    ids=["slow handler", "thread", "daemon thread"],
+    ids=["handler", "thread", "daemon thread"],
 )
-def test_an_idle_worker_exits_as_python_does(start, tmp_path, leftover):
+def test_an_idle_worker_closes_its_files_and_runs_no_handler(start, tmp_path, leftover):
     peer = start("--listen=127.0.0.1:*")
     evaluate(peer, "gc.collect()", leftover, IMITATE_UPGRADE)
     assert peer.end(signal.SIGTERM) == 0
     assert (tmp_path / "rows").read_text() == "row"
-    peer.wait_for("task: handler has run")
+    peer.wait_for("task: module has ended")
 
 
-def test_a_handler_that_hangs_does_not_keep_the_peer(start):
+def test_an_exit_that_hangs_does_not_keep_the_peer(start):
     peer = start("--listen=127.0.0.1:*")
-    evaluate(peer, "atexit.register(time.sleep, 600)")
+    evaluate(peer, "setattr(Farewell, '__del__', lambda self, sleep=time.sleep: sleep(600))")
     assert peer.end(signal.SIGTERM) == 0
-    peer.wait_for("its exit handlers took over 3 s")
+    peer.wait_for("its exit took over 3 s")
 
 
 @needs_sandbox
-def test_a_sandboxed_worker_runs_its_handlers():
+def test_a_sandboxed_worker_exits_cleanly():
     with make_home() as home:
         (home / "model.py").write_text(MODEL)
         options = "--slots=1", "--nice=0", "--simd=hashlib", "--tasks=model", "--allow-read=model.py"
         with start_sandboxed_peer(home, *options, "--requests-only") as peer:
             evaluate(peer, "1")
             os.kill(peer.pid, signal.SIGTERM)
-            assert "task: handler has run" in peer.output.read()
+            assert "task: module has ended" in peer.output.read()

@@ -63,7 +63,7 @@ from zlb.wire.call_batches import Died, NotRun, Recalled, RunSetup
 KILL_NS = SECOND
 """A call that goes on for this long after an interrupt is killed with its process."""
 EXIT_NS = 3 * SECOND
-"""For a worker's exit handlers. With `REQUEST_STOP_NS`, it stays below the 30 s after which Kubernetes kills a peer."""
+"""For a worker's clean exit. With `REQUEST_STOP_NS`, it stays below the 30 s after which Kubernetes kills a peer."""
 GATHER_NS = 400_000
 """While all workers have many tiny batches queued, replies gather for this long: a wake-up costs more than one call."""
 OUTDATED_IDLE_NS = 2 * SECOND
@@ -647,7 +647,7 @@ class WorkerPool:
             if now < worker.kill_at:
                 return worker.kill_at
             worker.is_exiting = False
-            log.warning("a worker was killed, because its exit handlers took over %d s", EXIT_NS // SECOND)
+            log.warning("a worker was killed, because its exit took over %d s", EXIT_NS // SECOND)
         if not worker.batches:
             self._check_idle(now, worker, group)
             return NEVER

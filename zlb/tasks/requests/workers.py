@@ -130,7 +130,7 @@ class RequestWorkers:
         """What tasks print goes to the peer's log."""
         lines = data.decode(errors="replace").splitlines()
         notices = [Notice(f"task: {escape_controls(line)}") for line in lines if line]
-        if self._peer.life.phase is PeerPhase.STOPPED:  # exit handlers run after the reactor's last step
+        if self._peer.life.phase is PeerPhase.STOPPED:  # workers exit after the reactor's last step
             for notice in notices:
                 self._reactor.on_event(notice)
         else:
