@@ -133,11 +133,99 @@ def test_threads_do_not_share_a_random_generator_within_an_integer(load):
     assert [future.result() for future in (*searches, checked)] == [expected] * 3
 
 
-def test_a_seed_of_random_is_not_left_to_numba(load):
+def test_a_kernel_that_seeds_random_is_compiled_with_pythons_numbers(load):
+    puzzle = load("""
+        import random
+        from random import randint
+
+        @zlb.kernel
+        def puzzle(n: int):
+            random.seed(-n if n % 2 else n)
+            deck = list(range(n % 9 * 100))
+            random.shuffle(deck)
+            total = deck[0] if len(deck) else 0
+            total += int(random.random() * 1e6) + int(random.uniform(-3, 2.5) * 1e6) + randint(-5, n % 4)
+            total += random.getrandbits(n % 63 + 1) % 1009 + random.randrange(2 ** (n % 62)) % 1009
+            total += random.randrange(5, 99) + random.randrange(5, 99, 7) + random.randrange(99, 5, step=-7)
+            return total + 10**7
+    """)
+    search, check = puzzle.prepare({}), puzzle.checker({})
+    for start in (0, 2**32 - 50, 2**63 - 100):
+        found, left = count_python_calls(
+            partial(search.search, start, start + 100, np.zeros(1, np.uint8), 100)
+        )
+        assert (dict(found.hits), left) == ({n: check(n) for n in range(start, start + 100)}, 0)
+
+
+@pytest.mark.parametrize(
+    "draw",
+    [
+        "random.gauss(0, 1)",
+        "helper()",
+        "(lambda draw: draw())(random.random)",
+        "random.getrandbits(64) / 2**64",
+    ],
+)
+def test_no_seed_of_random_is_left_to_numbas_generator(load, draw):
+    puzzle = load(f"""
+        import random
+        from numba.extending import register_jitable
+
+        @register_jitable
+        def helper():
+            return random.random()
+
+        @zlb.kernel
+        def puzzle(n: int):
+            random.seed(n)
+            return {draw} < 0.5
+    """)
+    assert list_hits(puzzle.prepare({}), 40) == list(filter(puzzle, range(40)))
+
+
+def test_python_draws_what_comes_before_a_seed(load):
+    search = load("""
+        import random
+
+        @zlb.kernel
+        def puzzle(n: int):
+            if n != 3:
+                random.seed(n)
+            return random.randrange(1, 9)
+    """).prepare({})
+    assert count_python_calls(lambda: list_hits(search, 5)) == ([0, 1, 2, 3, 4], 1)
+
+
+def test_random_without_a_seed_is_compiled(load):
     puzzle = load(
-        "import random\n@zlb.kernel\ndef puzzle(n: int): random.seed(n); return random.random() < 0.5"
+        "import random\n@zlb.kernel\ndef puzzle(n: int): return random.randrange(3, 9) // 9 + n == 2"
     )
-    assert list_hits(puzzle.prepare({}), 50) == list(filter(puzzle, range(50)))
+    assert count_python_calls(partial(list_hits, puzzle.prepare({}), 5)) == ([2], 0)
+
+
+def test_a_sweep_compiles_again_only_for_a_long_search(load, tmp_path, monkeypatch):
+    monkeypatch.setenv("ZLB_KERNEL_DIR", str(tmp_path / "cache"))
+    puzzle = load("@zlb.kernel\ndef puzzle(n: int, key: int, scale: float): return n % key * scale == 6")
+    for key, scale in [(5, 2.0), (7, 3.0), (9, 1.5), (11, 6.0), (-4, -3.0), (-5, -6.0)]:
+        search = puzzle.prepare({"key": key, "scale": scale})
+        expected = [n for n in range(30) if puzzle(n, key, scale)]
+        assert count_python_calls(partial(list_hits, search, 30)) == (expected, 0)
+    assert len(list((tmp_path / "cache").iterdir())) == 3
+    monkeypatch.setattr("zlb.kernels.functions.search.VARIABLES_NS", 0)
+    assert list_hits(search, 30) == expected
+    assert len(list((tmp_path / "cache").iterdir())) == 4
+
+
+@pytest.mark.parametrize("test", ["(3, 5.5, 7)[key] == n", "(n << 100 * key) % 1009 % 9 == 2"])
+def test_a_sweep_compiles_what_needs_a_constant(load, monkeypatch, test):
+    review_at_once(monkeypatch.setattr)
+    puzzle = load(f"@zlb.kernel\ndef puzzle(n: int, key: int): return {test}")
+    for key in (0, 2):
+        search = puzzle.prepare({"key": key})
+        expected = [n for n in range(50) if puzzle(n, key)]
+        assert [list_hits(search, 50) for _ in range(4)] == [expected] * 4
+        assert count_python_calls(partial(list_hits, search, 50)) == (expected, 0)
+        assert search.warnings == ()
 
 
 def test_a_search_in_python_stops_at_its_flag(load):
@@ -206,9 +294,9 @@ def test_every_edit_takes_effect_and_the_rest_is_cached(load, tmp_path, monkeypa
 def test_the_oldest_compiled_files_are_deleted(load, tmp_path, monkeypatch):
     monkeypatch.setenv("ZLB_KERNEL_DIR", str(tmp_path / "cache"))
     monkeypatch.setattr(native_loop, "FILES_MAX", 2)
-    puzzle = load("@zlb.kernel\ndef puzzle(n: int, key: int): return n == key")
     for key in range(6):
-        assert list_hits(puzzle.prepare({"key": key}), 9) == [key]
+        puzzle = load(f"@zlb.kernel\ndef puzzle(n: int): return n == {key}")
+        assert list_hits(puzzle.prepare({}), 9) == [key]
     assert len(list((tmp_path / "cache").iterdir())) <= 3
 
 

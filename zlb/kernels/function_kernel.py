@@ -153,7 +153,7 @@ def _name_type(parameter: inspect.Parameter) -> str:
 
 def _describe_kind(kind: type | None) -> str:
     names = {
-        int: "an integer of 64 bits",
+        int: "an integer of 64 bits with a sign: from -2**63 to 2**63 - 1",
         float: "a number",
         bool: "True or False",
         str: "text",

@@ -73,6 +73,8 @@ def play(drawn: DrawnKernel) -> dict:
         expected = {n: try_call(check, n) for span in drawn.spans for n in range(*span)}
         raising = sum(isinstance(result, type) for result in expected.values())
         try:
+            if drawn.is_swept:
+                puzzle.prepare({"key": 12345, "scale": 0.125})
             search = puzzle.prepare(drawn.params)
         except Exception as error:  # noqa: BLE001 - the fault
             return {"fault": f"it was refused: {error!r}", "warnings": [], "left": 0}

@@ -63,6 +63,8 @@ class DrawnKernel:
     spans: list[tuple[int, int]]
     statements: int
     """How many statements can be left out, by their numbers."""
+    is_swept: bool = False
+    """Whether a search with other parameters comes first."""
 
 
 def draw_kernel(seed: int, omitted: Collection[int] = ()) -> DrawnKernel:
@@ -104,7 +106,8 @@ def draw_kernel(seed: int, omitted: Collection[int] = ()) -> DrawnKernel:
     centres = [2**31, 2**32, 2**53, 2**62, rng.getrandbits(20), rng.getrandbits(44), rng.getrandbits(62)]
     span = SHORT_SPAN if is_short else SPAN
     starts = [0, *(max(0, centre - span // 2) for centre in rng.sample(centres, 4)), 2**63 - span]
-    return DrawnKernel(text, params, [(start, start + span) for start in sorted(starts)], len(drawn))
+    spans = [(start, start + span) for start in sorted(starts)]
+    return DrawnKernel(text, params, spans, len(drawn), is_swept=seed % 5 == 4)
 
 
 def draw_generator(values: Values) -> list[str]:
@@ -129,7 +132,14 @@ def draw_for_numba(rng: Random) -> list[str]:
         "a = sum(items)",
         "a = abs(-a * key)",
     ]
-    steps += ["a <<= 9", "a = a // -7 + n % -1009", "random.seed(n)\na += random.randrange(99)"]
+    draws = [
+        "randrange(99)",
+        "randint(-key, 2**40)",
+        "getrandbits(n % 70)",
+        "uniform(0, 99) > 9",
+        "gauss(0, 1) > 0",
+    ]
+    steps += ["a <<= 9", "a = a // -7 + n % -1009", f"random.seed(a)\na += random.{rng.choice(draws)}"]
     first = ["a = int(np.sort(np.arange(n % 5 + 1))[-1])", "items = [n, a]", "alias = items"]
     return [*first, *rng.sample(steps, 3), "return (a % 1009 + items[0] % 1013 + items[-1] % 7) + 1"]
 

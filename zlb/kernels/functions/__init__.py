@@ -9,5 +9,5 @@ Read `search.py` first:
     compiler/        translates that text to LLVM's language
     loops.py         what the search asks of compiled code
     native_loop.py   optimises, caches and calls the translation
-    numba_loop.py    the second choice, for kernels that need numba; with numba_arithmetic.py and numba_prospects.py
+    numba_loop.py    the second choice, for kernels that need numba; the other numba_*.py serve it
 """

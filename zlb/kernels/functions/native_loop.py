@@ -25,7 +25,7 @@ from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS, CpuVariant
 
 IS_X86 = platform.machine() in ("x86_64", "AMD64")
 FILES_MAX = 1000
-"""Each edit and each set of parameters makes a file of a few KiB. The oldest beyond this number are deleted."""
+"""Each edit and each set of parameters may make a file of a few KiB. The oldest beyond this number are deleted."""
 
 
 @dataclass(frozen=True)

@@ -23,10 +23,10 @@ import numpy as np
 from numba import njit, types
 from numba.extending import intrinsic
 
-from zlb.kernels.functions import numba_arithmetic
+from zlb.kernels.functions import numba_arithmetic, numba_random
 from zlb.kernels.functions.compiler.code import Cause, Place, Reason
 from zlb.kernels.functions.loops import RECORDS_MAX, Batch, Runner
-from zlb.kernels.functions.numba_prospects import list_outside, look_up
+from zlb.kernels.functions.numba_prospects import is_seeded, list_outside, look_up, name_random_function
 from zlb.kernels.functions.references import is_library
 from zlb.kernels.hashes.codegen import compile_cache
 
@@ -53,6 +53,7 @@ def _zlb_find(start, count, stop_flag, records, progress, hits_max, records_max,
 EXCEPTIONS_MAX = 50
 """numba does not free a function's arrays if an exception leaves it. After so many, the kernel is compiled again within
 `try`. It does not begin so, because that makes a kernel with arrays up to three times slower."""
+MAKE_STATE = "_zlb_state = _zlb_random.make_state()"
 EXCEPTION = ast.Name("Exception", ast.Load())
 LEAVE_TO_PYTHON = ast.Return(ast.Constant(-1))
 OPERATORS: dict[type[ast.operator], str] = {
@@ -98,7 +99,9 @@ class NumbaLoop:
         self._values = values
         self._outside = list_outside(function, definition)
         self._names = [argument.arg for argument in definition.args.args]
-        self._body = [*map(_Rewriter(self._outside).visit, definition.body), ast.Return(ast.Constant(0))]
+        rewriter = _Rewriter(self._outside, is_seeded(function))
+        first = ast.parse(MAKE_STATE).body if rewriter.is_seeded else []
+        self._body = [*first, *map(rewriter.visit, definition.body), ast.Return(ast.Constant(0))]
         self._exceptions = itertools.count(1)
         self._find = self._compile(self._body)
 
@@ -140,11 +143,13 @@ class NumbaLoop:
 class _Rewriter(ast.NodeTransformer):
     """Replaces operators with those of `numba_arithmetic`, and integers of more than 64 bits with an overflow.
 
-    To numba those from 2^63 to 2^64 are unsigned, and what it computes with them is not what Python does.
+    To numba those from 2^63 to 2^64 are unsigned, and what it computes with them is not what Python does. If the kernel
+    seeds `random`, that module's functions become those of `numba_random`.
     """
 
-    def __init__(self, outside: Mapping[str, object]) -> None:
+    def __init__(self, outside: Mapping[str, object], is_seeded: bool) -> None:
         self._outside = outside
+        self.is_seeded = is_seeded
 
     def visit(self, node: ast.AST) -> Any:
         value = look_up(node, self._outside)
@@ -164,7 +169,11 @@ class _Rewriter(ast.NodeTransformer):
 
     def visit_Call(self, node: ast.Call) -> ast.AST:
         self.generic_visit(node)
-        name = FUNCTIONS.get((id(look_up(node.func, self._outside)), len(node.args)))
+        callee = look_up(node.func, self._outside)
+        if self.is_seeded and (drawing := name_random_function(callee)):
+            replacement = ast.Attribute(ast.Name("_zlb_random", ast.Load()), drawing, ast.Load())
+            return ast.Call(replacement, [ast.Name("_zlb_state", ast.Load()), *node.args], node.keywords)
+        name = FUNCTIONS.get((id(callee), len(node.args)))
         return node if name is None or node.keywords else _call(name, *node.args)
 
     def visit_AugAssign(self, node: ast.AugAssign) -> ast.AST:
@@ -201,6 +210,7 @@ def _define_loop(source: str, count: int, outside: Mapping[str, object]) -> Any:
     module.__dict__.update(
         outside,
         _zlb_checked=numba_arithmetic,
+        _zlb_random=numba_random,
         _zlb_compile=partial(njit, nogil=True, cache=path is not None),
         _zlb_peek=peek,
         _zlb_int64=numba.int64,
@@ -215,6 +225,8 @@ def _is_constant(value: object) -> bool:
         return is_library(value.__name__)
     if isinstance(value, type):
         return is_library(value.__module__)
+    if name_random_function(value):  # its `repr` differs in each process
+        return False
     return isinstance(value, int | float | str | type(len))
 
 

@@ -7,7 +7,7 @@ import builtins
 import random
 import sys
 from collections.abc import Mapping
-from types import FunctionType, ModuleType
+from types import BuiltinMethodType, FunctionType, MethodType, ModuleType
 
 import numpy as np
 
@@ -30,6 +30,8 @@ KNOWN_TO_NUMBA = {
     *("numpy", "numba"),
 }
 """The libraries of which numba compiles anything that is of use here."""
+SEEDED_FUNCTIONS = ("seed", "random", "uniform", "getrandbits", "randrange", "randint", "shuffle")
+"""Those of `random` that `numba_random` has."""
 
 
 def list_outside(function: FunctionType, definition: ast.FunctionDef) -> dict[str, object]:
@@ -56,10 +58,7 @@ def look_up(node: ast.AST, outside: Mapping[str, object]) -> object:
 def is_hopeless(function: FunctionType, definition: ast.FunctionDef) -> bool:
     """Return whether a kernel calls a plain helper, or a library such as hashlib. Trying numba takes seconds."""
     outside = list_outside(function, definition)
-    if any(
-        value is random or type(getattr(value, "__self__", None)) is random.Random
-        for value in outside.values()
-    ):
+    if is_seeded(function) and not _can_replace_random(function, definition, outside):
         return True  # numba's `random` draws other numbers from a seed
     if "numba" in sys.modules:  # the program may have taught it any function
         return False
@@ -68,13 +67,43 @@ def is_hopeless(function: FunctionType, definition: ast.FunctionDef) -> bool:
         node = waiting.pop()
         callee = look_up(node.func, outside) if isinstance(node, ast.Call) else None
         package = str(getattr(callee, "__module__", None)).partition(".")[0]
-        if package.lstrip("_") not in KNOWN_TO_NUMBA and (
-            is_library(package) or isinstance(callee, FunctionType)
-        ):
+        is_known = package.lstrip("_") in KNOWN_TO_NUMBA or name_random_function(callee) is not None
+        if not is_known and (is_library(package) or isinstance(callee, FunctionType)):
             return True
         # numba may remove a branch before it looks into it.
         waiting += [node.test] if isinstance(node, ast.If | ast.IfExp) else ast.iter_child_nodes(node)
     return False
+
+
+def is_seeded(function: FunctionType) -> bool:
+    """Return whether a kernel or one of its helpers names `random.seed`."""
+    return "seed" in map(name_random_function, list_reached(function))
+
+
+def name_random_function(value: object) -> str | None:
+    """Return the name of a function of the module `random`; None for any other value."""
+    is_method = isinstance(value, MethodType | BuiltinMethodType)
+    return value.__name__ if is_method and value.__self__ is random.seed.__self__ else None  # type: ignore[attr-defined]
+
+
+def _can_replace_random(
+    function: FunctionType, definition: ast.FunctionDef, outside: Mapping[str, object]
+) -> bool:
+    """Return whether only the kernel's own body uses `random`, and only in calls of `SEEDED_FUNCTIONS`."""
+    helpers = [one for one in list_reached(function) if type(one) is FunctionType and one is not function]
+    if any(name_random_function(value) for helper in helpers for value in list_reached(helper)):
+        return False
+    nodes = [node for statement in definition.body for node in ast.walk(statement)]
+    callees = {node.func for node in nodes if isinstance(node, ast.Call)}
+    owners = {node.value for node in nodes if isinstance(node, ast.Attribute)}
+    for node in nodes:
+        value = look_up(node, outside)
+        name = name_random_function(value)
+        if name is not None and not (name in SEEDED_FUNCTIONS and node in callees):
+            return False
+        if value is random and node not in owners:
+            return False
+    return True
 
 
 def explain_doubt(function: FunctionType) -> str:

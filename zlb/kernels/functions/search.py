@@ -8,6 +8,10 @@ that cost the most decides what is tried next:
     a construct that is not compiled  numba, if it can compile the kernel
 
 If nothing helps and Python takes most of the time, the search says so.
+
+Parameters are compiled as constants, which makes a division several times as fast. A sweep would then compile for each
+of its searches, however short. So parameters that differ from the kernel's first search begin as variables, whose
+code is cached, and become constants after `VARIABLES_NS` or as the first improvement.
 """
 
 from __future__ import annotations
@@ -22,6 +26,7 @@ from functools import partial
 from time import perf_counter_ns
 from types import FunctionType
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from zlb.kernels.functions.compiler.code import Cause, Place, Reason
 from zlb.kernels.functions.compiler.integers import WIDTH_MAX
@@ -38,12 +43,16 @@ from zlb.kernels.python_turns import python_turn
 REVIEW_NS = 30_000_000
 """Python's time after which its share is reviewed. Compiling again takes a few times as long."""
 PYTHON_SHARE_MAX = 0.1
+VARIABLES_NS = 1_000_000_000
+"""Several times as long as compiling takes."""
 TURN_NS = 20_000_000
 """Batches are sized to keep Python for about this long, as other threads may wait for their turn."""
 SINGLE_WIDENINGS_MAX = 4
 """After so many compilations, all operations of the width that has overflowed are widened at once."""
 ARENA_BYTES_MIN, ARENA_BYTES_MAX = 1 << 20, 1 << 26
 """For each thread. Only the pages that are touched take memory."""
+
+_first_values: WeakKeyDictionary[UserFunction, tuple[Any, ...]] = WeakKeyDictionary()
 
 
 class PythonLoop:
@@ -80,7 +89,12 @@ class FunctionSearch:
         self._total_ns, self._python_ns = 0, Counter[Reason]()
         """The time since the last review, and the part that Python took for each reason."""
         self._translator = Translator(kernel.function, values, Place(*kernel.place))
+        self._variables = _list_varied(_first_values.setdefault(kernel, values), values)
+        """The places of the parameters that are not compiled as constants."""
+        self._searched_ns = 0
         self._loop: Loop = self._compile(ARENA_BYTES_MIN)
+        if isinstance(self._loop, PythonLoop) and self._variables:
+            self._fix_variables()
         if isinstance(self._loop, PythonLoop):
             self._improve(self._loop.reasons[0], python_share=1)
 
@@ -140,6 +154,10 @@ class FunctionSearch:
         with self._lock:
             if loop is not self._loop:
                 return
+            self._searched_ns += compiled_ns + finishing_ns
+            if self._variables and self._searched_ns > VARIABLES_NS:
+                self._fix_variables()
+                return
             self._total_ns += compiled_ns + finishing_ns
             if reason is not None:
                 self._python_ns[reason] += finishing_ns
@@ -151,6 +169,9 @@ class FunctionSearch:
                     self._improve(costliest, share)
 
     def _improve(self, reason: Reason, python_share: float) -> None:
+        if self._variables:
+            self._fix_variables()
+            return
         loop = self._loop
         if isinstance(loop, NativeLoop):
             if reason.cause is Cause.OVERFLOW and self._widen(reason, loop):
@@ -166,9 +187,14 @@ class FunctionSearch:
             self.is_mostly_python = True
             self._warn(reason, f"so plain Python computes most of {self._kernel.name}, which is slower")
 
+    def _fix_variables(self) -> None:
+        self._variables = []
+        self._total_ns, self._python_ns = 0, Counter()
+        self._loop = self._compile(ARENA_BYTES_MIN)
+
     def _compile(self, arena_bytes: int) -> Loop:
         try:
-            program = self._translator.translate(self._widths)
+            program = self._translator.translate(self._widths, self._variables)
             if program.can_finish or any(reason.cause is Cause.OVERFLOW for reason in program.reasons):
                 return NativeLoop(program, arena_bytes)
         except Untranslatable as error:
@@ -211,6 +237,11 @@ class FunctionSearch:
 
     def _warn(self, reason: Reason, consequence: str) -> None:
         self.warnings += (f"{name_place(*reason.place)}: zlb cannot compile {reason.what}, {consequence}",)
+
+
+def _list_varied(first: tuple[Any, ...], values: tuple[Any, ...]) -> list[int]:
+    """Return the places of the numbers that differ. A truth value stays a constant, as it has only two cases."""
+    return [at for at, value in enumerate(values) if value != first[at] and type(value) is not bool]
 
 
 def _bind(function: Any, values: tuple[Any, ...]) -> Callable[[int], Any]:

@@ -12,6 +12,7 @@ from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.integers import WIDTH_MAX
 from zlb.kernels.functions.compiler.values import (
     WORD,
+    WORD_MAX,
     Array,
     Float,
     Int,
@@ -54,6 +55,14 @@ def lift(flow: Flow, constant: Any) -> Value:
     if int(constant).bit_length() > 2 * WIDTH_MAX:
         flow.give_up(f"a constant of {constant.bit_length()} bits")
     return make_int(int(constant), kind)
+
+
+def load_variable(flow: Flow, number: int | float) -> Value:
+    """Return a number that the code reads from memory, so that the same code serves other numbers."""
+    if isinstance(number, float):
+        return Value(Float(), (flow.emit(f"load double, ptr {flow.refer(np.array([number]))}"),))
+    kind = Int(0, WORD_MAX) if number >= 0 else Int(-WORD_MAX - 1, -1)
+    return Value(kind, (flow.emit(f"load i64, ptr {flow.refer(np.array([number], np.int64))}"),))
 
 
 def open_constant(flow: Flow, constant: Any) -> Value:

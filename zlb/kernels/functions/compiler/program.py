@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ctypes
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from zlb.kernels.functions.compiler import division, floats, integers, operators
 from zlb.kernels.functions.compiler.calls import Bodies, Calls
 from zlb.kernels.functions.compiler.code import PathEnded, Place, Reason
-from zlb.kernels.functions.compiler.constants import lift
+from zlb.kernels.functions.compiler.constants import lift, load_variable
 from zlb.kernels.functions.compiler.flow import UNROLLING, Findings, Flow
 from zlb.kernels.functions.compiler.values import (
     WORD_MAX,
@@ -167,29 +167,31 @@ class Program(NamedTuple):
 class Translator:
     """Translates one kernel with given parameters, as often as its operations are widened."""
 
-    def __init__(self, function: Callable[..., object], values: Sequence[object], place: Place) -> None:
+    def __init__(self, function: Callable[..., object], values: Sequence[Any], place: Place) -> None:
         self._function, self._values = function, values
         self._bodies = Bodies()
         self.place = place
 
-    def translate(self, widths: Mapping[Site, int]) -> Program:
-        """Raise `Untranslatable` if the kernel is too complex."""
+    def translate(self, widths: Mapping[Site, int], variables: Collection[int] = ()) -> Program:
+        """Raise `Untranslatable` if the kernel is too complex. `variables` are the places of parameters that vary."""
         findings = Findings(widths)
         for _ in range(PASSES_MAX):
             items = [kind.item for kind in findings.lists.values()]
             try:
-                flow, can_finish = self._run_pass(findings)
+                flow, can_finish = self._run_pass(findings, variables)
             except RecursionError:
                 raise Untranslatable("such deeply nested code") from None
             if not flow.is_stale and items == [kind.item for kind in findings.lists.values()]:
                 return _assemble(flow, can_finish)
         raise Untranslatable("variables whose types keep changing")
 
-    def _run_pass(self, findings: Findings) -> tuple[Flow, bool]:
+    def _run_pass(self, findings: Findings, variables: Collection[int]) -> tuple[Flow, bool]:
         flow = Flow(self.place, findings)
         name, can_finish = f"`{self._function.__name__}`", False
         with suppress(PathEnded):
-            arguments = [Value(Int(0, WORD_MAX), ("%n",)), *(lift(flow, value) for value in self._values)]
+            arguments = [Value(Int(0, WORD_MAX), ("%n",))]
+            for at, value in enumerate(self._values):
+                arguments.append(load_variable(flow, value) if at in variables else lift(flow, value))
             result = Calls(flow, self._bodies).call(name, arguments, {}, lift(flow, self._function))
             flow.do(f"ret i64 {flow.dispatch(partial(_convert_result, flow), result).parts[0]}")
             can_finish = True
