@@ -38,6 +38,7 @@ def test_python_computes_what_nothing_compiles_after_a_warning(load):
         def puzzle(n: int, first: int = 0):
             return hashlib.md5(n.to_bytes(8)).digest()[0] == first
     """)
+    assert puzzle.prepare({}).is_mostly_python
     search = puzzle.prepare({"first": 7})
     assert search.is_mostly_python
     assert list_hits(search, 3000) == [n for n in range(3000) if puzzle(n, 7)]
@@ -162,6 +163,7 @@ def test_a_kernel_that_seeds_random_is_compiled_with_pythons_numbers(load):
     [
         "random.gauss(0, 1)",
         "helper()",
+        "(module := random).random()",
         "(lambda draw: draw())(random.random)",
         "random.getrandbits(64) / 2**64",
     ],
@@ -216,7 +218,7 @@ def test_a_sweep_compiles_again_only_for_a_long_search(load, tmp_path, monkeypat
     assert len(list((tmp_path / "cache").iterdir())) == 4
 
 
-@pytest.mark.parametrize("test", ["(3, 5.5, 7)[key] == n", "(n << 100 * key) % 1009 % 9 == 2"])
+@pytest.mark.parametrize("test", ["n + 2 ** (300 * key) % 1009 % 7 == 9", "(n << 100 * key) % 1009 % 9 == 2"])
 def test_a_sweep_compiles_what_needs_a_constant(load, monkeypatch, test):
     review_at_once(monkeypatch.setattr)
     puzzle = load(f"@zlb.kernel\ndef puzzle(n: int, key: int): return {test}")
