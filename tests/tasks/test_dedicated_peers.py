@@ -1,7 +1,10 @@
 """A peer as a replica in a deployment: `--requests-only`, `zlb doctor --ready`, and the exit of its workers."""
 
+import gzip
 import os
 import signal
+import subprocess
+import sys
 
 import pytest
 
@@ -14,7 +17,7 @@ from zlb.membership.peer_readiness import check_readiness
 
 pytestmark = pytest.mark.slow
 MODEL = """
-import atexit, gc, os, threading, time, zlb
+import atexit, gc, gzip, os, threading, time, zlb
 
 while os.path.exists(os.environ.get("LOADING", "")):
     time.sleep(0.01)
@@ -105,6 +108,25 @@ def test_an_idle_worker_closes_its_files_and_runs_no_handler(start, tmp_path, le
     assert peer.end(signal.SIGTERM) == 0
     assert (tmp_path / "rows").read_text() == "row"
     peer.wait_for("task: module has ended")
+
+
+@pytest.mark.parametrize("opener", ["gzip.open(path, 'at')", "gzip.open(open(path, 'ab'), 'wt')"])
+def test_a_compressed_file_that_only_a_daemon_thread_holds_is_finished(start, tmp_path, opener):
+    path = tmp_path / "rows.gz"
+    path.write_bytes(gzip.compress(b"old "))
+    holder = "threading.Thread(target=lambda file: time.sleep(600), args=[file], daemon=True)"
+    peer = start("--listen=127.0.0.1:*")
+    evaluate(peer, f"(path := {str(path)!r}), (file := {opener}), file.write('new'), {holder}.start()")
+    assert peer.end(signal.SIGTERM) == 0
+    assert gzip.decompress(path.read_bytes()) == b"old new"
+
+
+def test_a_task_does_not_make_its_program_lose_an_unclosed_file(tmp_path):
+    program = (
+        "import gzip, zlb\nfile = gzip.open('rows.gz', 'wt')\n@zlb.task\ndef put(): file.write('row')\nput()"
+    )
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True)
+    assert gzip.decompress((tmp_path / "rows.gz").read_bytes()) == b"row"
 
 
 def test_an_exit_that_hangs_does_not_keep_the_peer(start):

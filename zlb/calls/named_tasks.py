@@ -65,10 +65,16 @@ defined_tasks: dict[tuple[str, str], NamedTask] = {}
 """The latest task that this process has defined under each module and name, for requests on a local grid."""
 
 
-@overload
-def task(function: Callable[..., Any], *, batch: int | None = None) -> NamedTask: ...
-@overload
-def task(*, batch: int | None = None) -> Callable[[Callable[..., Any]], NamedTask]: ...
+# At run time, `overload` would keep `defined_tasks` alive until the last garbage collection, and with it the globals of
+# each task. That collection may close a program's open file before the gzip stream that writes to it.
+if TYPE_CHECKING:
+
+    @overload
+    def task(function: Callable[..., Any], *, batch: int | None = None) -> NamedTask: ...
+    @overload
+    def task(*, batch: int | None = None) -> Callable[[Callable[..., Any]], NamedTask]: ...
+
+
 def task(
     function: Any = _NO_FUNCTION, *, batch: int | None = None
 ) -> NamedTask | Callable[[Callable[..., Any]], NamedTask]:
