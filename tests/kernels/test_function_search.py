@@ -163,7 +163,7 @@ def test_a_kernel_that_seeds_random_is_compiled_with_pythons_numbers(load):
     [
         "random.gauss(0, 1)",
         "helper()",
-        "(module := random).random()",
+        "(lambda module: module.random())(random)",
         "(lambda draw: draw())(random.random)",
         "random.getrandbits(64) / 2**64",
     ],

@@ -114,6 +114,8 @@ class FunctionKernel(UserFunction):
                 isinstance(value, int) and not -INTEGERS_MAX <= value < INTEGERS_MAX
             ):
                 given = "" if type(value) is kind else f", not {type(value).__name__}"
+                if type(value).__module__ == "numpy":
+                    given += ": NumPy's numbers compute differently, so convert it with .item()"
                 raise KernelError(
                     f"parameter {parameter.name} of {self.name} must be {_describe_kind(kind)}{given}"
                 )
@@ -153,7 +155,7 @@ def _name_type(parameter: inspect.Parameter) -> str:
 
 def _describe_kind(kind: type | None) -> str:
     names = {
-        int: "an integer of 64 bits with a sign: from -2**63 to 2**63 - 1",
+        int: "an integer of 64 bits (from -2**63 to 2**63 - 1)",
         float: "a number",
         bool: "True or False",
         str: "text",
