@@ -66,9 +66,9 @@ def test_generated_kernels_agree_with_python(seed):
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("first", range(100, 400, 50))
+@pytest.mark.parametrize("first", range(100, 400, 10))
 def test_more_generated_kernels_agree_with_python(first):
-    for seed in range(first, first + 50):
+    for seed in range(first, first + 10):
         test_generated_kernels_agree_with_python(seed)
 
 
