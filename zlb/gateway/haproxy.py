@@ -131,13 +131,13 @@ def observe(router: Router, now: int, servers: list[HaproxyServer]) -> None:
     by_address: dict[str, list[HaproxyServer]] = {}
     for server in servers:
         by_address.setdefault(server.address, []).append(server)
-    for address, aliases in by_address.items():
-        if address in router.backends:
-            took_ns = max(server.took_ns for server in aliases)
-            slowness = (took_ns + MS) / (router.classes.average_ns + MS) if took_ns else 1.0
-            requests = sum(server.requests for server in aliases)
-            ended = sum(server.served for server in aliases) - requests
-            router.backends[address].observe(now, requests, ended, router.classes.average_ns, slowness)
+    for backend in router.list_known():
+        aliases = by_address.get(backend.address, [])
+        took_ns = max((server.took_ns for server in aliases), default=0)
+        slowness = (took_ns + MS) / (router.classes.average_ns + MS) if took_ns else 1.0
+        requests = sum(server.requests for server in aliases)
+        ended = sum(server.served for server in aliases) - requests
+        backend.observe(now, requests, ended, router.classes.average_ns, slowness)
 
 
 def plan_commands(router: Router, now: int, backend: str, servers: list[HaproxyServer]) -> list[str]:

@@ -6,6 +6,7 @@ from collections import Counter
 import pytest
 
 from zlb.core.limits import MS, SECOND
+from zlb.gateway.haproxy import HaproxyServer, observe
 from zlb.protocols.gateway.backend import FAILURES_MAX, Backend
 from zlb.protocols.gateway.policies import POLICIES, Request
 from zlb.protocols.gateway.pools import name_session
@@ -14,7 +15,7 @@ from zlb.protocols.gateway.router import Router
 from zlb.protocols.gateway.verdicts import Verdict
 from zlb.sim.scenarios.gateways import GatewayModel
 from zlb.sim.studies.gateways import measure
-from zlb.wire.gateway_messages import BackendWork, GatewayLoad, ServerLoad
+from zlb.wire.gateway_messages import BackendUse, BackendWork, GatewayLoad, ServerLoad
 
 SERVERS = [f"10.0.0.{number}:80" for number in range(1, 6)]
 
@@ -186,6 +187,34 @@ def test_weights_follow_a_server_that_ends_nothing_but_no_single_long_request() 
     assert weights[:10] == 10 * [100] and weights[-1] < 10
     stuck, working = router.report(now).works
     assert stuck.work_ns > 100 * working.work_ns
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_a_server_that_was_removed_while_busy_starts_slowly_once_it_was_idle(has_ended):
+    router = Router(SERVERS[:1], 10, random.Random(1))
+    route = router.begin(0, "GET", "/")
+    router.set_backends(SECOND, SERVERS[1:2])
+    if has_ended:
+        router.end(2 * SECOND, route, Verdict.OK)
+    router.set_backends(60 * SECOND, SERVERS[:2])
+    returned = router.backends[SERVERS[0]]
+    assert (returned.in_flight, returned.find_strength(60 * SECOND)) == ((0, 0.1) if has_ended else (1, 1.0))
+
+
+@pytest.mark.parametrize("last_seen", [[], [0]], ids=["deleted", "idle"])
+def test_haproxys_requests_at_a_removed_server_are_followed_to_their_end(last_seen):
+    def describe(requests):
+        return HaproxyServer("zlb-one", SERVERS[0], "UP", 100, requests, 0, 0, 2)
+
+    router = Router(SERVERS[:2], 10, random.Random(1))
+    observe(router, SECOND, [describe(2)])
+    router.set_backends(SECOND, SERVERS[1:2])
+    observe(router, 2 * SECOND, [describe(1)])
+    assert router.list_uses() == (BackendUse(SERVERS[0], 1, 0),)
+    observe(router, 3 * SECOND, [describe(requests) for requests in last_seen])
+    assert router.list_uses() == ()
+    router.set_backends(60 * SECOND, SERVERS[:2])
+    assert router.find_weights(60 * SECOND) == {SERVERS[0]: 10, SERVERS[1]: 100}
 
 
 def test_if_most_servers_fail_all_are_used() -> None:

@@ -391,6 +391,11 @@ class Backend:
         return self.find_fault(now) or ("draining" if self.is_draining else "up")
 
     @property
+    def is_in_use(self) -> bool:
+        """Whether we have requests or WebSockets open there."""
+        return bool(self.in_flight or self.websockets)
+
+    @property
     def first_host_header(self) -> str:
         """The `Host` for health checks, and for the lines that state none. Empty if no line does."""
         return next(iter(self.host_headers.values()), "")

@@ -122,14 +122,16 @@ class Router:
             self._announced[agent] = address
             self._update_backends(now)
 
+    def list_known(self) -> list[Backend]:
+        """Return the listed servers, and the removed ones that are still in use. Any other would be new."""
+        return [*self.backends.values(), *(one for one in self._removed.values() if one.is_in_use)]
+
     def _update_backends(self, now: int) -> None:
         wanted = list(dict.fromkeys((*self._named, *self._announced.values())))[:GATEWAY_BACKENDS_MAX]
-        known = self._removed | self.backends
+        known = {backend.address: backend for backend in self.list_known()}
         self.backends = {address: known.get(address) or Backend(address, now) for address in wanted}
         removed = [backend for address, backend in known.items() if address not in self.backends]
-        self._removed = {
-            backend.address: backend for backend in removed if backend.in_flight or backend.websockets
-        }
+        self._removed = {backend.address: backend for backend in removed if backend.is_in_use}
         for backend in self._removed.values():
             backend.heard.clear()
         self._all = list(self.backends.values())
@@ -210,8 +212,8 @@ class Router:
         """Return what this gateway has open, for each server that has anything."""
         uses = (
             BackendUse(backend.address, backend.in_flight, backend.websockets)
-            for backend in chain(self._all, self._removed.values())
-            if backend.in_flight or backend.websockets
+            for backend in self.list_known()
+            if backend.is_in_use
         )
         return tuple(islice(uses, GATEWAY_BACKENDS_MAX))
 
