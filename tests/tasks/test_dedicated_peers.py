@@ -17,7 +17,7 @@ from zlb.membership.peer_readiness import check_readiness
 
 pytestmark = pytest.mark.slow
 MODEL = """
-import atexit, gc, gzip, os, threading, time, zlb
+import atexit, concurrent.futures, gc, gzip, logging.handlers, os, threading, time, zlb
 
 while os.path.exists(os.environ.get("LOADING", "")):
     time.sleep(0.01)
@@ -108,6 +108,32 @@ def test_an_idle_worker_closes_its_files_and_runs_no_handler(start, tmp_path, le
     assert peer.end(signal.SIGTERM) == 0
     assert (tmp_path / "rows").read_text() == "row"
     peer.wait_for("task: module has ended")
+
+
+@pytest.mark.parametrize(
+    "target", ["logging.FileHandler(path)", "logging.StreamHandler(gzip.open(path, 'wt'))"]
+)
+def test_an_idle_worker_writes_its_buffered_log_records(start, tmp_path, target):
+    path = tmp_path / "log"
+    handler = f"logging.handlers.MemoryHandler(100, target={target})"
+    peer = start("--listen=127.0.0.1:*")
+    evaluate(peer, f"(path := {str(path)!r}), (log := logging.getLogger('app')).addHandler({handler})")
+    evaluate(peer, "logging.getLogger('app').warning('row')")
+    assert peer.end(signal.SIGTERM) == 0
+    written = path.read_bytes()
+    assert (gzip.decompress(written) if "gzip" in target else written) == b"row\n"
+
+
+def test_a_stopping_peer_names_the_threads_that_it_does_not_wait_for(start):
+    peer = start("--listen=127.0.0.1:*")
+    evaluate(
+        peer,
+        "concurrent.futures.ThreadPoolExecutor(thread_name_prefix='pool').submit(time.sleep, 600)",
+        "threading.Thread(target=time.sleep, args=[600], name='saver').start()",
+        "threading.Thread(target=time.sleep, args=[600], name='unimportant', daemon=True).start()",
+    )
+    assert peer.end(signal.SIGTERM) == 0
+    peer.wait_for("task: exiting without threads that still run after 1 s: pool_0, saver$")
 
 
 @pytest.mark.parametrize("opener", ["gzip.open(path, 'at')", "gzip.open(open(path, 'ab'), 'wt')"])

@@ -1,7 +1,7 @@
 """Ends a worker so that Python closes its open files, and buffered writes are not lost.
 
-`atexit` handlers do not run. All workers of a peer would run them at once, and one that saves a file could be killed
-halfway.
+`atexit` handlers do not run, except that of `logging`. All workers of a peer would run them at once, and one that saves
+a file could be killed halfway.
 """
 
 from __future__ import annotations
@@ -32,10 +32,22 @@ def exit_cleanly() -> NoReturn:
     timer.daemon = True
     timer.start()
     atexit.register(_finish_files)
+    if logging := sys.modules.get("logging"):
+        atexit.register(logging.shutdown)
+    atexit.register(_report_threads)
     atexit.register(timer.cancel)  # the last handler runs first
     # A thread keeps its module's globals, with their files, alive. Python clears those only of modules that remain.
     vars(sys)["zlb_modules"] = list(sys.modules.values())
     sys.exit()
+
+
+def _report_threads() -> None:
+    """`is_alive` is of no use here: Python 3.11 counts a thread as ended once a wait for it has been interrupted."""
+    main = threading.main_thread()
+    names = [thread.name for thread in threading.enumerate() if not thread.daemon and thread is not main]
+    if names:
+        text = f"exiting without threads that still run after {THREADS_S:g} s"
+        print(f"{text}: {', '.join(names)}", file=sys.stderr)
 
 
 def _finish_files() -> None:
