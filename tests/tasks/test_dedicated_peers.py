@@ -122,6 +122,8 @@ def test_an_idle_worker_writes_its_buffered_log_records(start, tmp_path, target)
     assert peer.end(signal.SIGTERM) == 0
     written = path.read_bytes()
     assert (gzip.decompress(written) if "gzip" in target else written) == b"row\n"
+    peer.wait_for("task: module has ended")
+    assert "exiting without" not in "".join(peer.said)
 
 
 def test_a_stopping_peer_names_the_threads_that_it_does_not_wait_for(start):

@@ -201,6 +201,13 @@ def test_a_server_that_was_removed_while_busy_starts_slowly_once_it_was_idle(has
     assert (returned.in_flight, returned.find_strength(60 * SECOND)) == ((0, 0.1) if has_ended else (1, 1.0))
 
 
+def test_the_websockets_of_a_removed_server_still_count():
+    router = Router(SERVERS[:2], 10, random.Random(1))
+    router.backends[SERVERS[0]].websockets = 2
+    router.set_backends(SECOND, SERVERS[1:2])
+    assert router.list_uses() == (BackendUse(SERVERS[0], 0, 2),)
+
+
 @pytest.mark.parametrize("last_seen", [[], [0]], ids=["deleted", "idle"])
 def test_haproxys_requests_at_a_removed_server_are_followed_to_their_end(last_seen):
     def describe(requests):
