@@ -11,13 +11,16 @@ cpu_clock = time.perf_counter if sys.platform == "win32" else time.thread_time
 
 def measure_free_address_space() -> float:
     """Return how many more bytes `ulimit -v` lets this process map. Only Linux enforces that limit."""
-    if sys.platform != "linux":
-        return math.inf
-    import resource
+    if sys.platform == "linux":
+        import resource
 
-    limit, _ = resource.getrlimit(resource.RLIMIT_AS)
-    if limit == resource.RLIM_INFINITY:
-        return math.inf
+        limit, _ = resource.getrlimit(resource.RLIMIT_AS)
+        if limit != resource.RLIM_INFINITY:
+            return _measure_room_below(limit)
+    return math.inf
+
+
+def _measure_room_below(limit: int) -> int:
     try:
         with open("/proc/self/statm", "rb") as sizes:
             return limit - int(sizes.read().split()[0]) * mmap.PAGESIZE

@@ -100,7 +100,7 @@ def _find_address(target: Any) -> int:
 @cache
 def _provide_symbols() -> None:
     """Tell LLVM's linker of the functions that code may call. It takes the address 0 for those that it lacks."""
-    functions = {"memset": ctypes.memset, "memcpy": ctypes.memmove, "memmove": ctypes.memmove}
+    functions: dict[str, Any] = {"memset": ctypes.memset, "memcpy": ctypes.memmove, "memmove": ctypes.memmove}
     if sys.platform == "win32":  # probes the pages of a large stack frame
         functions["__chkstk"] = ctypes.WinDLL("ntdll")["__chkstk"]
     for name, function in functions.items():
