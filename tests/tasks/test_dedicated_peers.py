@@ -123,7 +123,7 @@ def test_an_idle_worker_writes_its_buffered_log_records(start, tmp_path, target)
     written = path.read_bytes()
     assert (gzip.decompress(written) if "gzip" in target else written) == b"row\n"
     peer.wait_for("task: module has ended")
-    assert "exiting without" not in "".join(peer.said)
+    assert "not waiting for threads" not in "".join(peer.said)
 
 
 def test_a_stopping_peer_names_the_threads_that_it_does_not_wait_for(start):
@@ -135,7 +135,7 @@ def test_a_stopping_peer_names_the_threads_that_it_does_not_wait_for(start):
         "threading.Thread(target=time.sleep, args=[600], name='unimportant', daemon=True).start()",
     )
     assert peer.end(signal.SIGTERM) == 0
-    peer.wait_for("task: exiting without threads that still run after 1 s: pool_0, saver$")
+    peer.wait_for("task: not waiting for threads that are still running after 1 s: pool_0, saver$")
 
 
 @pytest.mark.parametrize("opener", ["gzip.open(path, 'at')", "gzip.open(open(path, 'ab'), 'wt')"])

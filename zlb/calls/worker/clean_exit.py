@@ -46,7 +46,7 @@ def _report_threads() -> None:
     main = threading.main_thread()
     names = [thread.name for thread in threading.enumerate() if not thread.daemon and thread is not main]
     if names:
-        text = f"exiting without threads that still run after {THREADS_S:g} s"
+        text = f"not waiting for threads that are still running after {THREADS_S:g} s"
         print(f"{text}: {', '.join(names)}", file=sys.stderr)
 
 
