@@ -59,6 +59,13 @@ def test_a_notice_of_the_node_reaches_the_programs_log(start_peer, connections, 
 
 
 @pytest.mark.slow
+def test_no_answer_is_expected_once_the_only_peer_has_accepted(start_peer, connections):
+    with zlb.Grid(start_peer("--slots", "1").endpoint) as grid:
+        assert grid.count_slots() == 1
+        wait_until(lambda: not connections[0]._expects_answers())
+
+
+@pytest.mark.slow
 def test_the_watchdog_stays_only_for_a_peer_that_has_missed_the_goodbye(start_peer, connections, monkeypatch):
     stays = []
     monkeypatch.setattr(peer_connection, "start_watchdog", lambda *_: stays.append)

@@ -24,6 +24,12 @@ with zlb.Grid(*sys.argv[2:]) as grid:
     assert future.result() == data.upper()
     print(future.where.split(".")[0])
 """
+STARVED = """
+import time
+from zlb.calls.runners.run_records import RunRecord
+set_route = RunRecord.set_route  # between a peer's acceptance and the report of it
+RunRecord.set_route = lambda *arguments: time.sleep(1) or set_route(*arguments)
+"""
 SEARCH = "-m", "zlb", "submit", "-a", "sleep", "--param", "seconds=0.02", "--all", "--json", "-r", ":500"
 
 
@@ -81,6 +87,14 @@ def test_the_first_count_of_slots_includes_a_distant_peer(machines: GridMachines
         start(machine, "peer", *options, until="integers a second")
     laptop.run(*SEARCH, "--peer", hub.endpoint(7401))  # by its end the peers are linked
     assert laptop.run("-c", f"import zlb; print(zlb.Grid({hub.endpoint(7401)!r}).count_slots())") == "2\n"
+
+
+def test_a_distant_peer_is_awaited_while_the_connections_thread_is_starved(machines, start):
+    hub, laptop = machines.add("hub"), machines.add("laptop")
+    far = machines.add("far", peers=(hub.endpoint(7401),), nat=True, rtt_ms=100)
+    start(hub, "peer", "--slots", "1", "--listen", "tcp://*:7401")  # it refuses the laptop's functions
+    start(far, "peer", "--slots", "1", "--functions-from", laptop.fingerprint).wait_for("hub joined")
+    assert laptop.run("-c", STARVED + CALL, "1", hub.endpoint(7401)) == "far\n"
 
 
 def test_a_tracker_relays_when_every_peer_is_behind_nat(machines: GridMachines, start: Start) -> None:

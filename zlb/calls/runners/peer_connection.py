@@ -162,7 +162,7 @@ class PeerConnection(SchedulerDriver):
         self.node = CallSubmitter(
             bus.me, time.time_ns(), endpoints, config, self._take, random.SystemRandom(), self
         )
-        self._answers = PeerAnswers(self.node.calls.peers.is_discovering, options.is_quiet)
+        self._answers = PeerAnswers(self._expects_answers, options.is_quiet)
         self._reactor = Reactor(self.node, bus, self._on_event)
         self.fetched = FetchedFiles(self.node, self._reactor.call)
         self._dismiss_watchdog = start_watchdog(name, str(state_dir), endpoints)
@@ -231,6 +231,11 @@ class PeerConnection(SchedulerDriver):
         if options.only_machine and self.node.neighbours.linked:
             raise Unreachable("only the peers of other machines answer")
         raise Unreachable(str(NobodyAnswers("peer", self._endpoints)))
+
+    def _expects_answers(self) -> bool:
+        """A session begins before its acceptance is reported."""
+        peers = self.node.calls.peers
+        return peers.is_discovering() or bool(peers.sessions and not self._answers.accepted)
 
     def discover(self) -> None:
         """Wait for the peers that are about to answer, unless this is the thread that would receive that."""

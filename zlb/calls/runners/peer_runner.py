@@ -101,10 +101,9 @@ class PeerRunner(Runner):
         return min(needs.memory, largest)
 
     def explain_misfit(self, needs: Needs) -> str:
-        peers = self._scheduler.peers
-        if self._batches.awaits_peers or peers.may_fit_later(time.monotonic_ns(), needs):
+        if self._batches.awaits_peers:
             return ""
-        return peers.explain_misfit(needs)
+        return self._scheduler.peers.explain_lasting_misfit(time.monotonic_ns(), needs)
 
     def explain_wait(self) -> str:
         return self._scheduler.waits.explain()

@@ -45,6 +45,7 @@ class ProgramPeers:
         self._node = node
         self._discovered_at = NEVER
         """When the wait for unknown peers ends; NEVER before the first session."""
+        self._is_discovering = False
 
     def add(self, now: int, session: PeerSession) -> None:
         if session.node in self.volunteers:
@@ -109,9 +110,13 @@ class ProgramPeers:
 
     # -- the peers that may come
 
+    def review_discovery(self) -> None:
+        """Call this between steps. Within one, a peer may have left a stage of its handshake and be in no other."""
+        self._is_discovering = self._node.awaits_links() or self.opener.is_busy
+
     def is_discovering(self) -> bool:
-        """Return whether more peers are about to answer."""
-        return self._node.awaits_links() or self.opener.is_busy
+        """Return whether more peers were about to answer after the last step. For any thread."""
+        return self._is_discovering
 
     def expects_peers(self, now: int) -> bool:
         """Return whether it is too early to conclude that no peer suits a batch."""
@@ -121,9 +126,14 @@ class ProgramPeers:
         """Return whether peers are about to answer, and are still worth waiting for."""
         return now < self._discovered_at + DISCOVERY_MORE_NS and self.is_discovering()
 
-    def may_fit_later(self, now: int, needs: Needs) -> bool:
-        """Return whether a peer that suits these options may still be found, or return. For any thread."""
-        return self.expects_peers(now) or self.absences.has_fitting(needs)
+    def explain_lasting_misfit(self, now: int, needs: Needs) -> str:
+        """Like `explain_misfit`, but empty if a suitable peer may still be found, or return. For any thread."""
+        # Ask this first, because a peer that leaves meanwhile is then among the absent.
+        if not self.explain_misfit(needs):
+            return ""
+        if self.expects_peers(now) or self.absences.has_fitting(needs):
+            return ""
+        return self.explain_misfit(needs)  # again, because the awaited peer may have come
 
     def find_memory_max(self, needs: Needs) -> int:
         """Return the memory of the largest peer that suits the other needs, even an absent one. For any thread."""

@@ -134,6 +134,7 @@ class CallScheduler(Core):
 
     def dispatch(self, now: int, feed: NextAttempt) -> list[Effect]:
         """Fill free slots, prefetch, and return all effects since the last call."""
+        self.peers.review_discovery()
         self._assign_slots(now, feed)
         unplaced = self.unplaced
         if self.peers.quarantine.holding:
