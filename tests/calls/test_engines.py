@@ -15,7 +15,7 @@ import psutil
 import pytest
 
 import zlb
-from tests.support.waiting import wait_until
+from tests.support.waiting import is_alive, wait_until
 from zlb.calls.engines.adapters import Cluster, DaskEngine, EngineWorkerDied, RayEngine
 from zlb.calls.engines.engine_runner import ADAPTIVE_BACKLOG_MIN
 
@@ -209,14 +209,7 @@ def test_a_command_ends_when_its_worker_and_then_the_host_are_killed_as_ray_does
             host.send_signal(signal.SIGSTOP)  # so that its pool cannot clean up
             os.waitpid(host.pid, os.WUNTRACED)
             worker.kill()
-            wait_until(lambda: has_ended(worker))
+            wait_until(lambda: not is_alive(worker.pid))
         finally:
             host.kill()
-    wait_until(lambda: has_ended(command))
-
-
-def has_ended(process):
-    try:
-        return process.status() == psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return True
+    wait_until(lambda: not is_alive(command.pid))

@@ -14,6 +14,7 @@ from uv import find_uv_bin
 
 import zlb
 from tests.support.namespaces import ISOLATED, network
+from tests.support.power_cut import cut_power
 from tests.support.separate_peers import start_separate_peers
 from tests.support.waiting import wait_until
 
@@ -71,13 +72,6 @@ def has_loaded_runtime(process):
         return any("onnxruntime_pybind" in area.path for worker in workers for area in worker.memory_maps())
 
 
-def kill_machine(process):
-    peer = psutil.Process(process.pid)
-    for member in (peer, *peer.children(recursive=True)):
-        with suppress(psutil.NoSuchProcess):  # it has ended with its parent
-            member.kill()
-
-
 @pytest.mark.nightly
 @pytest.mark.timeout(2 * PATIENCE_S)
 def test_offline_peers_compute_a_plain_loops_vectors_although_one_dies(root, tmp_path, monkeypatch):
@@ -108,7 +102,7 @@ def test_offline_peers_compute_a_plain_loops_vectors_although_one_dies(root, tmp
             return find_busy_peer() and any(zlb.read_checkpoint("vectors.parquet.db"))
 
         wait_until(has_results, PATIENCE_S)
-        kill_machine(find_busy_peer())
+        cut_power(find_busy_peer().pid)
         assert program.wait(PATIENCE_S) == 0
         subprocess.run([python, "-c", COMPARE], check=True)
 

@@ -4,10 +4,9 @@ import subprocess
 import sys
 from contextlib import closing
 
-import psutil
 import pytest
 
-from tests.support.waiting import wait_until
+from tests.support.waiting import is_alive, wait_until
 from zlb.jobs.early_runner import EarlyRunner
 from zlb.jobs.folder import JobFolder
 
@@ -26,7 +25,7 @@ def test_a_runner_that_would_differ_is_ended(change, desk, tmp_path, monkeypatch
             folder = JobFolder.locate(tmp_path, folder.job)
         else:
             runner.kill()
-            wait_until(lambda: runner.status() == psutil.STATUS_ZOMBIE)
+            wait_until(lambda: not is_alive(runner.pid))
         assert early.take(folder) is None
         assert not runner.is_running()
 

@@ -220,7 +220,7 @@ def check_lost_keeper(lab):
     assert lab.zlb("laptop", "result", job, code=4).out == "early\n"
     lab.zlb("owner", "pause", job)
     lab.wait_until(lambda: lab.kept(job).read_summary().state == "paused")
-    lab.peers["keeper"].end(signal.SIGKILL)
+    lab.switch_off("keeper")
     assert f"zlb retry {job} --keeper NAME" in lab.zlb("laptop", "status", job, code=5).err
     gate.touch()
     assert lab.zlb("laptop", "retry", job, "--keeper", "worker").out == f"{job} is kept by worker-host\n"

@@ -1,7 +1,6 @@
 """Jobs whose keeper is switched off, and that are moved, replaced or given up, on machines that share no files."""
 
 import os
-import signal
 from contextlib import ExitStack
 
 import pytest
@@ -67,7 +66,7 @@ def submit(lab, command, *items, options=()):
 def collect_first_and_lose_keeper(lab, job):
     lab.wait_until(lambda: lab.kept(job).read_summary().attempts)
     lab.zlb("laptop", "result", job, code=4)
-    lab.peers["keeper"].end(signal.SIGKILL)
+    lab.switch_off("keeper")
 
 
 def own(lab, job):
@@ -112,7 +111,7 @@ def test_collected_job_needs_no_keeper_and_does_not_move_once_replaced(lab):
     words = "--project", "--checkpoint", "../c.db", f"test -e {lab.gate} && echo {{}} >>table", ":::", "a"
     job = lab.zlb("laptop", "run", "--detach", "--keeper", "keeper", *words).out.strip()
     lab.zlb("laptop", "wait", job, code=6)
-    lab.peers["keeper"].end(signal.SIGKILL)
+    lab.switch_off("keeper")
     assert "1 of 1 item failed" in lab.zlb("laptop", "wait", job, "--timeout", "60", code=6).err
     lab.gate.touch()
     lab.zlb("laptop", "run", "--local", *words)
@@ -128,7 +127,7 @@ def test_new_run_of_a_checkpoint_replaces_the_job(lab):
     collect_first_and_lose_keeper(lab, job)
     second = submit(*work, options=("--keeper", "worker", "--checkpoint", "c.db"))
     assert f"{second} has taken over" in lab.zlb("laptop", "retry", job, "--keeper", "worker", code=6).err
-    lab.peers["worker"].end(signal.SIGKILL)
+    lab.switch_off("worker")
     assert "does not answer" in lab.zlb("laptop", "cancel", second, code=5).err
     lab.gate.touch()
     lab.zlb("laptop", "retry", second, "--keeper", "laptop")

@@ -6,10 +6,10 @@ import socket
 import sys
 from pathlib import Path
 
-import psutil
 import pytest
 
 from tests.compat.releases import CURRENT, RELEASE_0_5, ZLB, open_releases
+from tests.support.power_cut import cut_power
 from tests.support.waiting import wait_until
 from zlb.calls.runners import farewell, run_records
 from zlb.calls.runners.run_records import RunRecord, end_earlier_runs, list_dead_runs
@@ -40,11 +40,10 @@ def install(desk, tmp_path_factory):
         yield install
 
 
-def cut_power(process):
-    """Its watchdog dies first, and so cannot tell the peers."""
+def crash_during_attempt(pid):
+    """Its watchdog dies too, and so cannot tell the peers."""
     wait_until(Path("started").exists)
-    for victim in (*process.children(recursive=True), process):
-        victim.kill()
+    cut_power(pid)
     wait_until(lambda: list_dead_runs(Path(os.environ["ZLB_STATE_DIR"])))
 
 
@@ -54,7 +53,7 @@ def test_a_restarted_job_ends_its_old_attempts_even_on_an_older_peer(desk, insta
     job = desk("run", "--detach", "--peer", peer.endpoint, *COMMAND).out.strip()
     wait_until(Path("started").exists)
     (runner,) = desk.list_runners()
-    cut_power(runner)
+    crash_during_attempt(runner.pid)
     desk("wait", job)
     wait_until(lambda: not list(desk.state_dir.glob(f"{run_records.FOLDER}/*/*")))
 
@@ -66,7 +65,7 @@ def test_the_old_attempts_of_a_checkpoint_end(desk, install, has_checkpoint):
     current = install(CURRENT)
     on_peer = "--peer", current.serve("peer").endpoint
     first = current.start(*ZLB, "run", *on_peer, "--checkpoint", "c.db", *COMMAND)
-    cut_power(psutil.Process(first.popen.pid))
+    crash_during_attempt(first.popen.pid)
     first.end(signal.SIGKILL)
     options = ("--local", "--checkpoint", "./c.db") if has_checkpoint else on_peer
     assert "cannot reach" not in current.run("run", *options, *COMMAND).err

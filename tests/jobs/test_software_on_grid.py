@@ -88,7 +88,7 @@ def test_a_job_keeps_its_packages_through_a_retry_and_a_move_to_a_new_host(lab):
 
 def move_to_new_host(lab, job, gate):
     for peer in "keeper", "worker":
-        lab.peers[peer].end(signal.SIGKILL)
+        lab.switch_off(peer)
     gate.touch()
     lab.start_peer("owner")
     lab.zlb("laptop", "retry", job, "--keeper", "owner")

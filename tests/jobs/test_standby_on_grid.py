@@ -4,7 +4,6 @@ import gzip
 import json
 import os
 import shutil
-import signal
 import time
 from contextlib import ExitStack
 
@@ -95,7 +94,7 @@ def test_the_standby_finishes_the_job_of_a_keeper_whose_disk_is_lost(lab):
         == "there is no such job\n"
     )
     assert lab.kept(job).read_control().pair.term == 0
-    lab.peers["keeper"].end(signal.SIGKILL)
+    lab.switch_off("keeper")
     shutil.rmtree(lab.kept(job).path)
     (lab.gates / "go-a").unlink()  # so that it would hang if it ran again
     open_gates(lab, "bc")
@@ -126,7 +125,7 @@ def test_a_runner_that_loses_the_lead_ends_its_attempt_and_starts_no_other(lab):
 @pytest.mark.nightly
 def test_orders_reach_a_keeper_that_was_off_and_so_does_the_collection(lab):
     job = submit(lab, "echo {}", "ab")
-    lab.peers["keeper"].end(signal.SIGKILL)
+    lab.switch_off("keeper")
     assert f"keeper-host has a copy of {job} too, but does not answer" in lab.zlb("laptop", "cancel", job).err
     open_gates(lab, "b")
     lab.start_peer("keeper")
@@ -135,7 +134,7 @@ def test_orders_reach_a_keeper_that_was_off_and_so_does_the_collection(lab):
     lab.zlb("laptop", "retry", job)
     lab.wait_until(lambda: mirrored(lab, job).read_summary().state == "complete")
 
-    lab.peers["keeper"].end(signal.SIGKILL)
+    lab.switch_off("keeper")
     assert lab.zlb("laptop", "wait", job).out == "a\nb\n"
     assert "standby" not in json.loads(lab.zlb("laptop", "status", job, "--json").out)
     lab.start_peer("keeper")

@@ -6,6 +6,7 @@ import sys
 import time
 
 from tests.support.grid_machines import GridMachines
+from tests.support.power_cut import cut_power
 from tests.support.processes import ENOUGH_S, Answer, Peer, run_zlb
 from zlb.jobs.folder import JobFolder
 from zlb.protocols.membership.admission import GridRole
@@ -31,7 +32,11 @@ class Lab:
         for name in ("keeper", "worker"):
             self.start_peer(name)
 
+    def switch_off(self, name):
+        cut_power(self.peers[name].popen.pid)
+
     def restart_peer(self, name, trusted="laptop"):
+        """Only the peer crashes, so its runners may still be there when the next one starts."""
         self.peers[name].end(signal.SIGKILL)
         self.start_peer(name, trusted)
 

@@ -17,7 +17,9 @@ def wait_until(condition: Callable[[], object], timeout_s: float = ENOUGH_S) -> 
 
 
 def is_alive(pid: int) -> bool:
+    """A process counts as a zombie once its main thread has ended, while the others may still hold its files."""
     try:
-        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+        process = psutil.Process(pid)
+        return process.status() != psutil.STATUS_ZOMBIE or process.num_threads() > 1
     except psutil.NoSuchProcess:
         return False
