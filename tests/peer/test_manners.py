@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 
 from tests.support.processes import Answer, Peer
-from zlb.protocols.search.verification.certificate import decode
 
 pytestmark = pytest.mark.slow
 
@@ -49,16 +47,10 @@ def test_a_peer_refuses_a_link_with_who_is_too_far_away(
     assert submit("--peer", near.endpoint, "--peer", far.endpoint, "-d", "1").code == 0
 
 
-def test_peers_of_unequal_strength_finish_together(
-    peer: Callable[..., Peer], submit: Callable[..., Answer], tmp_path: Path
+def test_a_peer_that_lends_a_quarter_of_its_time_pauses(
+    peer: Callable[..., Peer], submit: Callable[..., Answer]
 ) -> None:
-    weak, strong = peer("--max-cpu", "33"), peer()
-    file = tmp_path / "job.cert"
-    options = "--algo", "sleep", "--range", ":4M", "--all", "--json", "--certificate", str(file)
-    answer = submit(*options, "--peer", weak.endpoint, "--peer", strong.endpoint)
-    credit = {line["peer"]: int(line["integers"]) for line in answer.done["credit"]}
-    assert 2 < credit[strong.node] / credit[weak.node] < 4.5
-    last: dict[str, int] = {}
-    for row in decode(file.read_bytes()).certificate.rows:
-        last[row.worker] = max(last.get(row.worker, 0), row.at_ns)
-    assert min(last.values()) > 0.9 * max(last.values()), "0.97 to 0.997, as measured"
+    """The range takes 0.6 s without pauses. A loaded machine can only lengthen the search."""
+    part = peer("--max-cpu", "25")
+    answer = submit("--algo", "sleep", "--range", ":600000", "--all", "--json", "--peer", part.endpoint)
+    assert answer.done["elapsed_s"] > 1.8

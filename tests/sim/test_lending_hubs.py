@@ -6,7 +6,7 @@ from tests.sim_harness.lending import rest, resume
 from tests.sim_harness.throttled_cpu import ThrottledCpu
 from tests.support.hub_grids import HubGrid
 from zlb.core.config import Method
-from zlb.core.limits import SECOND
+from zlb.core.limits import MS, SECOND
 from zlb.sim.scenarios.volunteers import PARAMS, Fleet, Topology, Volunteers
 
 pytestmark = pytest.mark.slow
@@ -72,3 +72,14 @@ def test_the_end_does_not_wait_for_the_pause_of_a_throttled_hub(method):
     grid.world.machines["p0"].make_cpu = lambda: ThrottledCpu(1, 1e7, hits, 0.05, delay_ns=3 * SECOND)
     run = grid.run(25 * SECOND)
     assert (run.status, run.done / run.size) == ("complete", 1)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_throttled_peer_gets_its_share_and_finishes_with_the_other(seed):
+    grid = Volunteers(Fleet(2, seed, rate=1e6, sigma=0, rtt_ns=MS), 4 * 10**7)
+    hits = {PARAMS: grid.known_hits}
+    grid.world.machines["p0"].make_cpu = lambda: ThrottledCpu(1, 1e6, hits, 1 / 3, delay_ns=0)
+    run = grid.run(60 * SECOND)
+    assert run.status == "complete"
+    assert grid.count_reported("p1") / grid.count_reported("p0") == pytest.approx(3, rel=0.05)
+    assert run.elapsed_ns == pytest.approx(30 * SECOND, rel=0.03)
