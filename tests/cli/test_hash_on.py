@@ -8,6 +8,7 @@ import sys
 import pytest
 
 from tests.support.opencl import find_drivers
+from tests.support.processes import run_zlb
 from tests.support.waiting import wait_until
 from zlb.cli.commands import submit
 from zlb.core.config import WorkerConfig
@@ -26,6 +27,12 @@ SEARCH = "--algo", "md5", "--range", f"{NUMBERS.start}:{NUMBERS.stop}", "--diffi
 
 def list_hits():
     return [n for n in NUMBERS if hashlib.md5(b"%d" % n).hexdigest().endswith("000")]
+
+
+@pytest.fixture
+def zlb(environment):
+    """Wait longer than other tests do: a command may compile several OpenCL programs."""
+    return lambda *arguments: run_zlb(arguments, environment)
 
 
 @pytest.fixture
