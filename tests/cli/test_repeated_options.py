@@ -27,7 +27,8 @@ def test_each_option_of_each_command_is_read():
                 for name in (*option.opts, *option.secondary_opts):
                     words += [name] if option.is_flag else [name, "x"]
                     expected[option] = (*expected.get(option, ()), option.is_flag or "x")
-        assert read_typed(click.Context(command), words) == (expected, [])
+        context = click.Context(command, **command.context_settings)  # click keeps its first names for --help
+        assert read_typed(context, words) == (expected, [])
 
 
 @pytest.mark.parametrize(
