@@ -30,7 +30,6 @@ from zlb.calls.engines import (
 from zlb.calls.engines.adapters import EngineWorkerDied
 from zlb.calls.engines.shared_settings import BatchSettings, SharedSettings
 from zlb.calls.exchange.pickling import CallOnLoad
-from zlb.calls.program.common.import_records import import_records
 from zlb.calls.program.common.module_variables import IN_PLACE
 from zlb.calls.program.common.numeric_settings import capture_settings
 from zlb.calls.program.common.offers import Offer
@@ -328,7 +327,9 @@ def test_a_batch_reaches_its_modules_and_what_they_or_its_pickles_import():
 
 def test_a_value_that_equals_the_workers_own_is_no_setting(shared, monkeypatch):
     model = load("lab_a", MODEL.format(1))
-    monkeypatch.setattr(import_records, "find_variable", lambda _: SimpleNamespace(digest=b"one"))
+    monkeypatch.setattr(
+        loaded_modules.import_records, "find_variable", lambda _: SimpleNamespace(digest=b"one")
+    )
     with (
         shared.use(set_rate("first", "lab_a", 1, trailer=offer(b"one"))),
         shared.use(set_rate("other", "lab_a", None)),

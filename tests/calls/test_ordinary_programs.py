@@ -18,9 +18,8 @@ import pytest
 import zlb
 from tests.calls.ordinary_programs import IDIOMS, PRELUDE, Idiom
 from tests.support.separate_peers import start_separate_peers
-from zlb.calls.program.common import module_digests
+from zlb.calls.program.common import import_records, module_digests
 from zlb.calls.program.common.import_hooks import baseline_finder
-from zlb.calls.program.common.import_records import import_records
 from zlb.calls.program.submitter import large_values, watched_modules
 
 pytestmark = pytest.mark.slow
@@ -59,7 +58,7 @@ class Program:
 
     def import_zlb(self):
         names = self.rename("config model").split()
-        import_records.record_earlier({name: sys.modules[name] for name in names})
+        import_records.import_records.record_earlier({name: sys.modules[name] for name in names})
 
     def rename(self, source):
         return re.sub(r"\b(config|model)\b", rf"{self.prefix}\1", source)

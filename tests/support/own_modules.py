@@ -3,6 +3,9 @@
 A test that opens a `Grid` is a user's program. zlb sends a program's packages whole to each worker on a peer, and
 records each of its imported modules in a checkpoint. After pytest's collection that is the entire test suite, which
 takes longer than most tests themselves. So does a checkpoint's look at each file of the libraries that tests import.
+
+A test module's variables belong to that program too. So it must not import zlb's `import_records` object by name:
+through the loaders in it, zlb would walk all of pytest's collected tests, which takes minutes.
 """
 
 import ast
