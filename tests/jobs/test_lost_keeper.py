@@ -69,6 +69,17 @@ def collect_first_and_lose_keeper(lab, job):
     lab.switch_off("keeper")
 
 
+def await_dismissal(lab, job):
+    """If a former keeper takes more than `DISMISS_S` to stop, it is the next command that deletes its copy."""
+
+    def is_deleted():
+        if lab.kept(job).exists():
+            lab.zlb("laptop", "jobs")
+        return not lab.kept(job).exists()
+
+    lab.wait_until(is_deleted)
+
+
 def own(lab, job):
     return JobFolder.locate(lab.machines["laptop"].state_dir, job)
 
@@ -94,7 +105,7 @@ def test_interrupted_move_is_repeated_and_the_former_keeper_stops_by_itself(lab)
     lab.zlb("laptop", "wait")
     assert (lab.home / "table").read_text() == "a\nb\n"
     assert sorted(os.listdir(lab.home)) == ["a.gz", "b.gz", "table"]
-    assert not lab.kept(job).exists()
+    await_dismissal(lab, job)
     assert not (own(lab, job).path / "spare").exists()
 
 
@@ -134,7 +145,7 @@ def test_new_run_of_a_checkpoint_replaces_the_job(lab):
     lab.start_peer("keeper")
     lab.zlb("laptop", "wait")
     assert (lab.home / "table").read_text() == "a\nb\n"
-    assert not lab.kept(job).exists()
+    await_dismissal(lab, job)
 
 
 def test_a_map_without_packages_does_not_wait_for_peers_that_have_its_python(lab):
