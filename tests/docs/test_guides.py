@@ -234,6 +234,14 @@ def test_only_cloning_checking_and_other_machines_are_skipped_in_the_readme() ->
 
 @pytest.mark.slow
 @pytest.mark.timeout(README_TIMEOUT_S + 60)
+def test_the_readme_works_as_pasted(tmp_path: Path) -> None:
+    (tmp_path / ".venv").symlink_to(sys.prefix)
+    run_steps(read_readme_with_failover_checks(jobs=1), tmp_path, README_TIMEOUT_S, is_pasted=True)
+
+
+@pytest.mark.slow
+@pytest.mark.nightly
+@pytest.mark.timeout(README_TIMEOUT_S + 60)
 def test_the_readme_works_twice_in_one_home(tmp_path: Path) -> None:
     """The trackers of the second pass reopen the logs of the first."""
     first = read_readme_with_failover_checks(jobs=1)
