@@ -38,11 +38,20 @@ import json, os, signal, sys, urllib.request
 from concurrent.futures import ThreadPoolExecutor
 import embedding_model
 
+def ask(text):
+    for _ in range(100):
+        try:
+            with urllib.request.urlopen(f"http://127.0.0.1:8000/embed?text={text}") as answer:
+                return json.load(answer)
+        except urllib.error.HTTPError as error:  # only an overload may be refused, as on a loaded machine
+            reason = error.read().decode()
+            assert "queue_timeout=0.5: no worker was free" in reason, reason
+    raise TimeoutError(reason)
+
 def check(number):
     if number == 100:
         os.kill(int(sys.argv[1]), signal.SIGTERM)
-    with urllib.request.urlopen(f"http://127.0.0.1:8000/embed?text=cat{number}") as answer:
-        return json.load(answer) == embedding_model.embed(f"cat{number}").tolist()
+    return ask(f"cat{number}") == embedding_model.embed(f"cat{number}").tolist()
 
 print("equal:", sum(ThreadPoolExecutor(8).map(check, range(300))))
 """
