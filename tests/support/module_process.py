@@ -16,7 +16,7 @@ import subprocess
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
-from multiprocessing import get_context
+from multiprocessing import forkserver, get_context
 from multiprocessing.connection import Connection
 from typing import IO
 
@@ -27,6 +27,12 @@ _PATH = tuple(sys.path)
 
 _context = get_context("forkserver")
 _context.set_forkserver_preload(["tests.support.preloaded", __name__])
+
+
+def share_fork_server() -> None:
+    """Start the fork server for this process and its forks, each of which would spend seconds on its own."""
+    forkserver.ensure_running()
+    forkserver._forkserver.ensure_running = lambda: None  # only its parent can wait for it
 
 
 class ModuleProcess:

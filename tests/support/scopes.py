@@ -13,8 +13,13 @@ import pytest
 
 SLOW_FOLDERS = "tests/bench", "tests/sim"
 """Their tests are slow without being marked."""
-EARLY_FOLDERS = "tests/modes", "tests/docs"
-"""Some of their tests take minutes. At the end of a run, the other workers would idle meanwhile."""
+EARLY_FOLDERS = "tests/modes", "tests/docs", "tests/sim"
+"""Some of their files take minutes. At the end of a run, the other lanes would idle meanwhile."""
+COMPUTING = (
+    *(f"tests/{folder}" for folder in ("core", "golden", "nodes", "protocols", "scenarios", "sim")),
+    "tests/kernels/test_function_compiler.py",
+)
+"""The folders and files whose tests have no deadline in real time."""
 SLOW_FILE = re.compile(rb"^pytestmark = .*mark\.(slow|nightly)", re.MULTILINE)
 
 
@@ -75,7 +80,16 @@ def pytest_collection_modifyitems(config, items):
         else:
             kept.append(item)
     config.hook.pytest_deselected(items=omitted)
-    items[:] = sorted(kept, key=lambda item: not _lies_in(item.path, EARLY_FOLDERS, config))
+    items[:] = kept
+
+
+def rank_file(path, config):
+    """Files of a lower rank begin first."""
+    return not _lies_in(path, EARLY_FOLDERS, config)
+
+
+def is_computing(path, config):
+    return _lies_in(path, COMPUTING, config)
 
 
 def _is_slow(item):
