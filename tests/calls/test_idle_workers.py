@@ -20,15 +20,17 @@ from zlb.core.limits import SECOND
 from zlb.drivers.account_locks import DeviceLocks
 from zlb.drivers.lending import LendingPolicy
 from zlb.drivers.system.gpus import CUDA, find_gpus
+from zlb.drivers.system.memory import measure_machine_memory
 
 
 @pytest.fixture
 def machine(monkeypatch):
     """It has 1,000 bytes, and each worker takes 100."""
-    machine = Mock(used=400, capacity=Capacity(1, 1000))
+    machine = Mock(used=400, is_short=False, capacity=Capacity(1, 1000))
     monkeypatch.setattr(idle_workers, "measure_processes", lambda *_, is_exact: 100)
-    monkeypatch.setattr(idle_workers, "measure_machine_memory", lambda: (machine.used, 1000))
-    monkeypatch.setattr(idle_workers, "is_memory_short", lambda: False)
+    monkeypatch.setattr(
+        idle_workers, "measure_machine_memory", lambda: (machine.used, 1000, machine.is_short)
+    )
     return machine
 
 
@@ -49,6 +51,19 @@ def test_the_least_recently_used_give_way(machine, reserved, used, kept):
     machine.used = used
     machine.capacity.acquire("call", Needs(memory=reserved))
     assert count_kept(machine) == kept
+
+
+def test_only_extra_workers_give_way_when_memory_is_short(machine):
+    machine.is_short = True
+    assert count_kept(machine) == 2
+
+
+def test_a_check_reads_the_cgroups_once(machine, monkeypatch):
+    read_cgroups = Mock(return_value=[])
+    monkeypatch.setattr("zlb.drivers.system.cgroups.read_cgroups", read_cgroups)
+    monkeypatch.setattr("psutil.virtual_memory", lambda: Mock(total=1000, available=600))
+    monkeypatch.setattr(idle_workers, "measure_machine_memory", measure_machine_memory)
+    assert (count_kept(machine), read_cgroups.call_count) == (4, 1)
 
 
 def test_a_worker_does_not_give_way_to_its_own_next_call(machine):

@@ -26,7 +26,8 @@ class UsageMeter:
         if window_s >= (WINDOW_S if self._usage else WINDOW_S / 3):
             self._measured_at = now
             try:
-                usage = MachineUsage(min(psutil.cpu_percent() / 100, 1.0), *measure_machine_memory())
+                memory = measure_machine_memory()
+                usage = MachineUsage(min(psutil.cpu_percent() / 100, 1.0), memory.used, memory.total)
             except OSError:  # /proc is hidden, so the dashboard shows that it is unknown
                 return None
             self._usage = usage if window_s < STALE_S else None

@@ -17,7 +17,7 @@ from zlb.core.capacity import Capacity
 from zlb.core.limits import EXTRA_WORKERS_MAX, MS, WORKERS_PER_SLOT
 from zlb.core.timers import NEVER
 from zlb.drivers.system.file_descriptors import read_limit
-from zlb.drivers.system.memory import is_memory_short, measure_machine_memory
+from zlb.drivers.system.memory import measure_machine_memory
 from zlb.drivers.system.process_usage import list_processes, measure_processes
 
 POLL_NS = 100 * MS
@@ -72,11 +72,14 @@ class IdleWorkers:
         unreserved = self._capacity.unreserved_memory
         if not extra_count and sum(sizes) <= unreserved:
             return True
-        if extra_count and is_memory_short():
-            return False
         try:
-            used, total = measure_machine_memory()
-        except ImportError:  # a grid inside a call whose environment lacks psutil
+            used, total, is_short = measure_machine_memory()
+        except (
+            ImportError,
+            OSError,
+        ):  # a grid inside a call whose environment lacks psutil, or /proc is hidden
+            return False
+        if extra_count and is_short:
             return False
         held = min(sum(sizes), used)  # the sum counts an array that they share several times
         free = min(unreserved - held, max(0, total - used))

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
+from typing import NamedTuple
 
 HUGE_PAGE_BYTES = 2 << 20
 CGROUP_USE_FIELDS = "anon", "total_rss"
@@ -52,25 +53,31 @@ def _read_cgroup_memory(root: str) -> Iterator[tuple[int, int]]:
             yield int(words[0]), sum(int(stat.get(name, 0)) for name in CGROUP_USE_FIELDS)
 
 
-def is_memory_short(root: str = "/") -> bool:
-    """Return whether less than a tenth of the machine's or the cgroup's memory is available, or that is unknown."""
-    if any((limit - used) * 10 < limit for limit, used in _read_cgroup_memory(root)):
-        return True
-    with suppress(ImportError, OSError):
-        import psutil
+class MachineMemory(NamedTuple):
+    """The bytes in use and in all, of the machine or of the cgroup with the lowest limit."""
 
-        memory = psutil.virtual_memory()
-        return memory.available * 10 < memory.total
-    return True
+    used: int
+    total: int
+    is_short: bool
+    """Whether less than a tenth is available, on the machine or in any of the cgroups."""
 
 
-def measure_machine_memory() -> tuple[int, int]:
-    """Return the bytes in use and in all, of the machine or of the cgroup with the lowest limit."""
+def measure_machine_memory(root: str = "/") -> MachineMemory:
     import psutil
 
     memory = psutil.virtual_memory()
-    total, used = min([(memory.total, memory.total - memory.available), *_read_cgroup_memory("/")])
-    return used, total
+    scopes = [(memory.total, memory.total - memory.available), *_read_cgroup_memory(root)]
+    is_short = any((limit - taken) * 10 < limit for limit, taken in scopes)
+    total, used = min(scopes)
+    return MachineMemory(used, total, is_short)
+
+
+def is_memory_short(root: str = "/") -> bool:
+    """Return `MachineMemory.is_short`, or True if that is unknown."""
+    try:
+        return measure_machine_memory(root).is_short
+    except (ImportError, OSError):
+        return True
 
 
 def measure_memory() -> int:
