@@ -4,11 +4,13 @@ import pickle
 import runpy
 import subprocess
 import sys
+from functools import partial
 from textwrap import indent
 
 import pytest
 
 from zlb.calls.packing.own_modules import see_program
+from zlb.calls.program.submitter import doubts, lost_resets
 from zlb.calls.program.submitter.environment import NamedVariables
 from zlb.calls.program.submitter.module_state import ModuleWatcher
 from zlb.calls.program.submitter.worker_reports import WorkerReports
@@ -207,17 +209,18 @@ def list_named(tmp_path, monkeypatch):
     """Return a function that plays a sweep without workers, and returns the caches that warnings have named."""
     topics = []
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr("zlb.calls.program.submitter.doubts.warn_once", lambda topic, _: topics.append(topic))
-    watcher = ModuleWatcher(WorkerReports(NamedVariables()))
+    for module in doubts, lost_resets:
+        monkeypatch.setattr(module, "warn_once", lambda topic, _: topics.append(topic))
 
-    def capture(function, _items):
+    def capture(watcher, function, _items):
         see_program()
         watcher.watch(pickle.dumps(function))
         watcher.capture()
         return ()
 
-    def play(model, step):
-        runpy.run_path(str(write_sweep(tmp_path, model, step)), {"run": capture}, "__main__")
+    def play(model, step, is_local=False):
+        run = partial(capture, ModuleWatcher(WorkerReports(NamedVariables()), is_local))
+        runpy.run_path(str(write_sweep(tmp_path, model, step)), {"run": run}, "__main__")
         return sorted(topic.removeprefix("reset of sweep_model.") for topic in topics)
 
     yield play
@@ -233,6 +236,18 @@ def test_a_lost_reset_is_named(list_named, model, step, caches):
 @pytest.mark.parametrize(("model", "step"), HARMLESS, ids=[step for _, step in HARMLESS])
 def test_a_harmless_sweep_stays_quiet(list_named, model, step):
     assert list_named(model, step) == []
+
+
+@pytest.mark.parametrize("data", ["[str(n) for n in range(300)]", "{'rows': [(n,) for n in range(300)]}"])
+def test_with_much_data_a_reset_is_named_without_a_walk(list_named, monkeypatch, data):
+    monkeypatch.setattr(lost_resets, "WALK_WORK_MAX", 200)
+    monkeypatch.setattr(doubts.Doubts, "count_reached", lambda _: pytest.fail("it has walked"))
+    assert list_named(f"{TABLE}DATA = {data}", SET + "model.CACHE.clear()", is_local=True) == ["CACHE"]
+
+
+def test_a_buffer_of_a_megabyte_causes_no_needless_warning(list_named):
+    model = f"{KEYED}\nDATA = bytearray(1 << 20)"
+    assert list_named(model, "model.COUNT = alpha; model.KEYED.clear()") == []
 
 
 def test_a_reset_in_an_earlier_cell_of_a_notebook_is_named(list_named):

@@ -211,6 +211,10 @@ class VariableEncoder(ValueEncoder):
             has_own_path=self._own_paths > own_paths,
         )
 
+    def count_work(self) -> int:
+        """Return about how many objects it has visited. Hashing a kilobyte takes as long as one of them."""
+        return self._items + self._bytes // 1024
+
     def _measure(self) -> int:
         return self._items * ITEM_BYTES + self._bytes
 

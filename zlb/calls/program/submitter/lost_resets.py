@@ -28,7 +28,11 @@ from zlb.calls.program.submitter.own_code import is_own
 from zlb.calls.program.submitter.reset_statements import TOP_LEVEL, NameUses, find_uses
 from zlb.calls.program.submitter.variable_changes import Comparison, format_variable
 from zlb.calls.program.submitter.watched_modules import WatchedModule
+from zlb.workspace.warned import warn_once
 
+WALK_WORK_MAX = 20_000
+"""In units of `Comparison.work`: about a quarter of a second. Finding out what calls can reach walks the modules' data,
+so with more of that, a needless warning is the lesser evil."""
 LOST_RESET = (
     "your program has changed {setting}, but its reset of {cache} does not reach the workers, so calls may use what "
     "earlier calls have stored there. Make the settings part of the cache's keys, or create a new Grid or Pool for "
@@ -48,7 +52,7 @@ class LostResets:
         self._doubted: set[str] = set()
 
     def review(self, comparisons: Mapping[Variable, Comparison]) -> None:
-        """Add a doubt for each cache that is reset in vain, if a variable that calls can reach has changed."""
+        """Add a doubt for each cache that is reset in vain, if a variable that calls may reach has changed."""
         earlier, self._earlier = self._earlier, comparisons
         pairs = [(earlier[variable], known) for variable, known in comparisons.items() if variable in earlier]
         changed = [known.variable for before, known in pairs if before.summary.digest != known.summary.digest]
@@ -59,12 +63,21 @@ class LostResets:
             (known.variable, keys) for before, known in pairs for keys in _list_reset(before, known, uses)
         ]
         caches += ((variable, ()) for variable in self._list_cached_methods(uses))
+        may_walk = sum(known.work for known in comparisons.values()) <= WALK_WORK_MAX
         for variable, keys in caches:
             name = format_variable(variable, keys)
-            if name not in self._doubted and (settings := self._doubts.select_reached(changed)):
-                self._doubted.add(name)
-                text = LOST_RESET.format(setting=format_variable(settings[0]), cache=name)
-                self._doubts.add(variable, Doubt(f"reset of {name}", text, may_differ=False))
+            if name in self._doubted:
+                continue
+            settings = self._doubts.select_reached(changed) if may_walk else changed
+            if not settings:
+                continue
+            self._doubted.add(name)
+            text = LOST_RESET.format(setting=format_variable(settings[0]), cache=name)
+            doubt = Doubt(f"reset of {name}", text, may_differ=False)
+            if may_walk:
+                self._doubts.add(variable, doubt)
+            else:
+                warn_once(doubt.topic, doubt.text)
 
     def _list_cached_methods(self, uses: NameUses) -> Iterator[Variable]:
         """Yield the cleared attributes of classes that have no comparison, because they are descriptors."""

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import io
 import sys
+import time
 from collections.abc import Collection, Container
 from importlib import import_module
 from operator import attrgetter, getitem, methodcaller
@@ -35,6 +36,7 @@ from zlb.calls.program.common.module_digests import (
 from zlb.calls.program.common.module_variables import Keys, Variable, find_owner
 from zlb.calls.program.common.offers import Offer
 from zlb.calls.program.common.snapshots import UNDEFINED
+from zlb.workspace.warned import warn_once
 
 AS_IT_IS = Summary(b"as it is")
 """The baseline of a variable that has no record."""
@@ -45,6 +47,14 @@ PASS_SEEDS = "Pass each call its own seed."
 SAME_STATE = f"with the same random state in every worker. {PASS_SEEDS}"
 SEED_BITS_MAX = 96
 """NumPy remembers a generator's seed, and takes 128 bits from the system if it is given none."""
+SLOW_S = 2.0
+"""A variable is named once comparing it has taken this much CPU time."""
+ITEMS_PER_LOOK = 10_000
+"""Reading the clock for each object would slow the comparison."""
+SLOW_VARIABLE = (
+    "comparing {name} with the workers' copy takes long, and calls wait for that. Load it in a function with "
+    "functools.cache, or keep it out of the module and pass it with Grid.put"
+)
 
 
 def format_variable(variable: Variable, keys: Keys = ()) -> str:
@@ -71,6 +81,31 @@ def _refer(value: object, name: str = "") -> object:
     return refer(value, name)
 
 
+class _TimedEncoder(VariableEncoder):
+    """Names a variable that takes seconds, without waiting for the end: a million objects take a minute."""
+
+    def __init__(self, variable: Variable, homes: Homes) -> None:
+        super().__init__(variable, homes)
+        self._slow_at = time.thread_time() + SLOW_S
+        self._look_at_items = ITEMS_PER_LOOK
+
+    def summarize(self, value: object) -> Summary:
+        summary = super().summarize(value)
+        self._warn_if_slow()  # a list of strings, or an array, is counted only at its start
+        return summary
+
+    def _count(self, items: int, size: int) -> None:
+        super()._count(items, size)
+        if self._items >= self._look_at_items:
+            self._look_at_items = self._items + ITEMS_PER_LOOK
+            self._warn_if_slow()
+
+    def _warn_if_slow(self) -> None:
+        if time.thread_time() >= self._slow_at:
+            name = format_variable(self._variable)
+            warn_once(f"size of {name}", SLOW_VARIABLE.format(name=name))
+
+
 class Comparison:
     """A variable against its `baseline`, without which it travels whole. `is_unseeded` is what the source says."""
 
@@ -87,8 +122,10 @@ class Comparison:
         self.value = value
         self.is_recorded, self._is_unseeded = is_recorded, is_unseeded
         """Whether the baseline is from the end of the import. If not, it may include the program's changes."""
-        encoder = VariableEncoder(variable, homes)
+        encoder = _TimedEncoder(variable, homes)
         self.summary = encoder.summarize(value)
+        self.work = encoder.count_work()
+        """What it costs to walk the value."""
         self.baseline = baseline = self.summary if baseline is AS_IT_IS else baseline
         self._references = encoder.references | {id(value): homes.get(id(value))}
         parts = dict(walk_fields(self.summary))
