@@ -1,8 +1,13 @@
 """What a worker makes of a batch. Real peers are in `test_requests.py`."""
 
+from functools import wraps
+
+import numpy as np
+
 import zlb
 from zlb.calls import named_tasks
 from zlb.calls.named_tasks import TaskKernel, pack_iterables, read_result
+from zlb.calls.task_batches import describe_default
 from zlb.core.limits import OLD_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX
 from zlb.core.work import Ending
 from zlb.tasks.requests import payloads
@@ -37,3 +42,12 @@ def test_named_calls_pass_lists_of_one(monkeypatch):
     search = TaskKernel("make_zeros").prepare(pack_iterables([[2, -1]], {}))
     results = [read_result(hit.digest) for hit in search.search(0, 2, (0,), 2).hits]
     assert results == [(bytes(2), ""), (None, "ValueError: negative")]
+
+
+def test_only_defaults_other_than_none_are_warned_about():
+    assert describe_default(lambda texts, lang=None, *more, key=None, **rest: []) == ""
+    assert "Declare upper=None," in describe_default(lambda texts, lang=None, upper=False: [])
+    assert "top=None" in describe_default(wraps(lambda texts, top=3: [])(lambda *args: []))
+    assert describe_default(wraps(max)(lambda *args: [])) == ""
+    assert "lang=None" in describe_default(lambda texts, *, lang="en": [])
+    assert "scale=None" in describe_default(lambda xs, scale=np.ones(2): [])  # noqa: B008 - it has no truth value

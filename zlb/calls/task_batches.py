@@ -34,6 +34,31 @@ def call_alone(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> An
     return result
 
 
+def describe_default(function: Callable[..., Any]) -> str:
+    """Return a warning if a parameter has a default other than None, which the function could mistake for a list."""
+    names = [name for name, default in _read_defaults(function).items() if default is not None]
+    if not names:
+        return ""
+    advice = ", ".join(f"{name}=None" for name in names)
+    return (
+        f"{function.__name__} has batch=, so a parameter is a list if callers pass it, but keeps its single default "
+        f"if they do not. Declare {advice}, and make the list of defaults in the function"
+    )
+
+
+def _read_defaults(function: Callable[..., Any]) -> dict[str, object]:
+    """`inspect.signature` can raise: for some built-ins, and since Python 3.14 for undefined names in annotations."""
+    from inspect import isfunction, unwrap
+
+    inner = unwrap(function)
+    if not isfunction(inner):
+        return {}
+    defaults = inner.__defaults__ or ()
+    positional = inner.__code__.co_varnames[: inner.__code__.co_argcount]
+    optional = positional[len(positional) - len(defaults) :]
+    return dict(zip(optional, defaults, strict=False)) | (inner.__kwdefaults__ or {})
+
+
 def _is_array(value: object) -> bool:
     numpy = sys.modules.get("numpy")
     return numpy is not None and isinstance(value, numpy.ndarray) and value.ndim > 0

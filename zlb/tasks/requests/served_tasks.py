@@ -13,6 +13,7 @@ from typing import Annotated
 import msgspec
 
 from zlb.calls.named_tasks import NamedTask
+from zlb.calls.task_batches import describe_default
 from zlb.calls.task_functions import describe_failure
 from zlb.core.limits import DATA_TEXT_MAX, NODE_ID_BYTES_MAX, SERVED_TASKS_MAX
 from zlb.core.message import Key
@@ -31,6 +32,7 @@ class ImportReport(msgspec.Struct, frozen=True):
     trace: str = ""
     is_usage_error: bool = False
     """Whether the peer's options are at fault, and not an exception in the user's code."""
+    warnings: Annotated[tuple[str, ...], msgspec.Meta(max_length=SERVED_TASKS_MAX)] = ()
 
 
 class _WrongModules(Exception):
@@ -43,7 +45,9 @@ def import_tasks(modules: Sequence[str], directory: str) -> bytes:
     del sys.argv[1:]  # the worker's own arguments, which a module might parse
     try:
         _tasks.update(_find_tasks(modules, directory))
-        report = ImportReport({name: task.batch or 1 for name, task in _tasks.items()})
+        sizes = {name: task.batch or 1 for name, task in _tasks.items()}
+        warnings = [describe_default(task.function) for task in _tasks.values() if task.batch]
+        report = ImportReport(sizes, warnings=tuple(filter(None, warnings)))
     except _WrongModules as error:
         report = ImportReport(failure=str(error), is_usage_error=True)
     except BaseException as error:  # noqa: BLE001 - whatever the user's module raises goes to the peer's log

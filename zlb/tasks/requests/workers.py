@@ -30,6 +30,7 @@ from zlb.core.limits import TEXT_BYTES_MAX
 from zlb.core.work import Ending, Serve, Served
 from zlb.drivers.reactor import Reactor, Step
 from zlb.drivers.system.gpus import Gpus
+from zlb.log_once import log_once
 from zlb.nodes.peer import Peer
 from zlb.nodes.peer_parts.life import PeerPhase
 from zlb.protocols.balancing.requests.worker_roster import (
@@ -138,6 +139,8 @@ class RequestWorkers:
 
     def _on_imported(self, worker: int, batch: Batch, end: BatchEnd, now: int) -> list[Effect]:
         report = _read_report(batch, end)
+        for warning in report.warnings:  # each worker reports the same
+            log_once(escape_controls(warning[:TEXT_BYTES_MAX]))
         failure = report.failure
         if self._confinement:
             failure += SANDBOX_HINT
