@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from pathlib import Path
 from typing import NamedTuple
 
 from zlb.core import humanize
+from zlb.core.ids import find_machine
 from zlb.core.machine_names import name_nodes
 
 NAMES_SHOWN_MAX = 12
@@ -30,6 +32,20 @@ class MissingNodes(NamedTuple):
     def correct(self, lost: Iterable[str], present: Iterable[str]) -> MissingNodes:
         """Add what another source has lost, and take out those that are known to be there."""
         return self._replace(peers=self.peers.union(lost).difference(present))
+
+    def drop_revoked(self, state_dir: Path) -> MissingNodes:
+        """Take out the peers of machines that were removed from the grid. Their names may be in use again."""
+        from zlb.membership.grid_membership import find_grid  # here, because these slow the start of commands
+        from zlb.membership.signing_key import is_signed
+        from zlb.protocols.membership.admission import fingerprint_of, read_revocations
+
+        grid = find_grid(state_dir) if self.peers else None
+        if grid is None:
+            return self
+        curves = read_revocations(grid.record.revocations, grid.record.grid, is_signed).curves
+        revoked = set(map(fingerprint_of, curves))
+        kept = frozenset(node for node in self.peers if find_machine(node) not in revoked)
+        return self._replace(peers=kept)
 
 
 NONE_MISSING = MissingNodes()

@@ -77,7 +77,7 @@ class GridWatch:
             present = *observer.neighbours.linked, *observer.observe(now).hidden
             return known.correct(observer.list_missing(), present)
 
-        return self._ask(correct)
+        return self._ask(correct).drop_revoked(self._state_dir)
 
     def observe(self) -> Observation:
         """Return all that is known. It needs `polls`."""

@@ -28,7 +28,8 @@ def ask_missing(trackers: Trackers) -> MissingNodes:
         facts.append(f"{len(down)} of {len(state.members)} trackers {verb} down: {', '.join(down)}")
     if not state.leader:
         facts.append("the trackers have no leader")
-    return MissingNodes(frozenset(state.missing), humanize.text("; ".join(facts)))
+    missing = MissingNodes(frozenset(state.missing), humanize.text("; ".join(facts)))
+    return missing.drop_revoked(trackers.state_dir)
 
 
 def find_missing(state_dir: Path) -> MissingNodes:
