@@ -7,13 +7,15 @@ import queue
 import threading
 from collections.abc import Callable
 
+from zlb.drivers.system.green_threads import make_queue
+
 
 class StepThread:
     """Runs steps in the order of `submit`. One that raises is logged with the text `failure`, and the next follows."""
 
     def __init__(self, name: str, failure: str) -> None:
         self._failure = failure
-        self._steps: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._steps: queue.SimpleQueue[Callable[[], None] | None] = make_queue()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 

@@ -13,6 +13,7 @@ from zlb.core.errors import ZlbError
 from zlb.core.events import Event, Notice
 from zlb.core.ids import Endpoint
 from zlb.core.limits import NEIGHBOURS_MAX
+from zlb.drivers.system.green_threads import make_queue
 from zlb.protocols.tracker.commands import ShareFeed
 from zlb.protocols.tracker.queries import ListSinks
 from zlb.tracker.tracker_client import Trackers
@@ -40,7 +41,7 @@ class FeedLog:
         on_event: Callable[[Event], None],
     ) -> None:
         self._feed, self._on_rows, self._on_event = feed, on_rows, on_event
-        self._queue: queue.SimpleQueue[tuple[Rows, bool]] = queue.SimpleQueue()
+        self._queue: queue.SimpleQueue[tuple[Rows, bool]] = make_queue()
         self._is_closing = False
         self._trackers = Trackers(trackers, state_dir=state_dir, unwanted=lambda: self._is_closing)
         try:

@@ -26,6 +26,7 @@ from zlb.drivers.feed_versions import feed_versions, hash_offer
 from zlb.drivers.runtime import OnEvent
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.directories import default_state_dir
+from zlb.drivers.system.green_threads import make_queue
 from zlb.drivers.system.signals import limit_wait, wait_interruptibly
 from zlb.feeds.feed_records import FeedRecord
 from zlb.feeds.follower_hub import Hub, HubSettings, Listener, join_hub
@@ -107,7 +108,8 @@ class FeedFollower:
 
     def run(self, stop: StopToken | None = None) -> None:
         """Follow the feed until `stop` is requested, or raise why that is not possible."""
-        ended = queue.SimpleQueue[None]()  # unlike an event, it may be used by a signal handler
+        # Unlike an event, a queue may be used by a signal handler.
+        ended: queue.SimpleQueue[None] = make_queue()
 
         def end_if_failed() -> None:
             if self.failure is not None:

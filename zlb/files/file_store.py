@@ -11,6 +11,7 @@ from zlb.core.files import Content, FileOperation, FileOutcome, FileResult, GetA
 from zlb.core.ids import RunId
 from zlb.core.work import Work
 from zlb.drivers.run_executor import RunExecutor
+from zlb.drivers.system.green_threads import make_queue
 
 THREADS = 4
 """How many requests can wait for disks at the same time."""
@@ -40,7 +41,7 @@ class FileStore(RunExecutor):
     def __init__(self, storage: Storage) -> None:
         super().__init__()
         self._storage = storage
-        self._queue: SimpleQueue[tuple[RunId, FileOperation] | None] = SimpleQueue()
+        self._queue: SimpleQueue[tuple[RunId, FileOperation] | None] = make_queue()
         self._threads = [
             threading.Thread(target=self._work, name=f"files-{number}", daemon=True)
             for number in range(THREADS)

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from zlb.calls.client.map_delivery import MapDelivery
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.drivers.system.green_threads import make_queue
 from zlb.maps.journal import Journal
 from zlb.workspace.outputs.written_files import Written
 
@@ -41,7 +42,7 @@ class ResultWriter(ABC):
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self._arrivals: queue.SimpleQueue[FinishedCalls | None] = queue.SimpleQueue()
+        self._arrivals: queue.SimpleQueue[FinishedCalls | None] = make_queue()
         self._lock = threading.RLock()
         self._is_finishing = False
 

@@ -13,6 +13,7 @@ from zlb.core import endpoints
 from zlb.core.ids import Endpoint
 from zlb.core.limits import ADDRESSES_DIALLED_MAX, ADDRESSES_KEPT_MAX, ADDRESSES_TOLD_MAX
 from zlb.drivers.dns import list_own_addresses
+from zlb.drivers.system.green_threads import make_queue
 from zlb.membership.beacon import PERIOD_S, Beacon
 from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import GridMembership
@@ -139,7 +140,7 @@ def _locate_members(grid: GridMembership) -> tuple[Endpoint, ...]:
     if not list_remote_endpoints(grid.record) or not permits(grid.role, Operation.SUBMIT):
         return usual
     usual = usual or tuple(list_remote_endpoints(grid.record))  # an owner that has only added hosts
-    found: queue.SimpleQueue[Endpoint] = queue.SimpleQueue()
+    found: queue.SimpleQueue[Endpoint] = make_queue()
 
     def search(candidates: list[Endpoint], patience_s: float) -> Endpoint | None:
         knock(candidates, SEARCH_S, found.put)

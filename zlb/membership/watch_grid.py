@@ -19,6 +19,7 @@ from zlb.core.events import Event, NeighbourRefused, Notice
 from zlb.core.ids import Endpoint, NodeId
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
+from zlb.drivers.system.green_threads import make_queue
 from zlb.membership.connections import open_bus
 from zlb.membership.host_routes import describe_down, list_down_hosts
 from zlb.membership.missing_nodes import MissingNodes
@@ -112,7 +113,7 @@ class GridWatch:
 
     def _ask(self, question: Callable[[int], T]) -> T:
         """Return the answer of the observer, in whose thread it is asked."""
-        answer: queue.SimpleQueue[T] = queue.SimpleQueue()
+        answer: queue.SimpleQueue[T] = make_queue()
 
         def look(now: int) -> list[Effect]:
             answer.put(question(now))

@@ -21,6 +21,7 @@ from zlb.core.limits import DRAIN_NS_MAX, ENTRY_BYTES_MAX, HITS_PER_JOB_MAX, MS,
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.drivers.system.directories import default_state_dir
+from zlb.drivers.system.green_threads import make_queue
 from zlb.membership.connections import expand_trackers, open_bus
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.own_nodes import identify_grid
@@ -89,7 +90,7 @@ class Trackers:
         self._on_delay = on_delay
         """Called once per outage, when a request has been waiting for `DELAY_NS`."""
         self._delayed = False
-        self._answers: queue.SimpleQueue[Answered] = queue.SimpleQueue()
+        self._answers: queue.SimpleQueue[Answered] = make_queue()
         self._why = ""
         """Why no tracker does what is asked; empty: none answers."""
         self._strangers: dict[str, None] = {}
@@ -222,7 +223,7 @@ class Trackers:
     def _ask(self, kind: AskKind, payload: bytes, once: bool = False) -> bytes:
         by = time.monotonic_ns() + self.patience_ns
         delayed_at = time.monotonic_ns() + DELAY_NS
-        numbers: queue.SimpleQueue[int] = queue.SimpleQueue()
+        numbers: queue.SimpleQueue[int] = make_queue()
         self._was_denied = False
 
         def step(now: int) -> list[Effect]:

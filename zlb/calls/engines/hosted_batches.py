@@ -31,6 +31,7 @@ from zlb.calls.packing.pickled_calls import PackedArguments, PackedFunction
 from zlb.calls.runners.local_runner import LocalRunner
 from zlb.core import humanize, limits
 from zlb.core.capacity import Needs
+from zlb.drivers.system.green_threads import make_queue
 from zlb.drivers.system.orphan_guard import start_guard
 from zlb.drivers.system.workers.child import identify_machine
 from zlb.store.blobs import Blob
@@ -164,7 +165,7 @@ class _Host:
         if lacking:
             return Lacking(name_worker(), lacking)
 
-        ends: SimpleQueue[BatchEnd] = SimpleQueue()
+        ends: SimpleQueue[BatchEnd] = make_queue()
         function, tail, buffers = packed.calls
         batch = Batch(
             self._program,

@@ -36,6 +36,7 @@ from zlb.calls.engines.stored_files import ANY_WORKER, PIECE_BYTES, Delivered, S
 from zlb.calls.exchange.pickling import CallOnLoad
 from zlb.calls.packing.call_batch import Batch
 from zlb.calls.packing.pickled_calls import flatten_function
+from zlb.drivers.system.green_threads import make_queue
 from zlb.store import upkeep
 from zlb.store.blobs import Blob
 from zlb.store.digests import BLAKE3, hash_pieces
@@ -129,7 +130,7 @@ class ObjectCourier:
         self._lock = threading.Lock()
         """Guards `_objects`, their counts of batches, `_latest` and `_remover`."""
         self._worker_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
-        self._dropped: queue.SimpleQueue[_Object | None] = queue.SimpleQueue()
+        self._dropped: queue.SimpleQueue[_Object | None] = make_queue()
         self._remover: threading.Thread | None = None
 
     def name_parts(self, batch: Batch, slots: int) -> NamedParts | None:

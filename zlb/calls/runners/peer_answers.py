@@ -17,6 +17,7 @@ from zlb.core import humanize
 from zlb.core.errors import NobodyAnswers
 from zlb.core.grid_errors import Refused
 from zlb.core.ids import Endpoint, NodeId
+from zlb.drivers.system.green_threads import sleep
 from zlb.nodes.call_submitter import IDLE_IN_PROJECT, IDLE_VOLUNTEER
 from zlb.wire.call_messages import FETCHING_PYTHON
 
@@ -126,9 +127,9 @@ class PeerAnswers:
         while time.monotonic() < self._discover_until:
             left_s = self._answered_at + self._link_s - time.monotonic()
             if left_s > 0:
-                time.sleep(left_s)
+                sleep(left_s)
             elif self._is_discovering():
-                time.sleep(self._link_s)
+                sleep(self._link_s)
             else:
                 self._discover_until = 0
 

@@ -22,6 +22,7 @@ from zlb.core.grid_errors import Unreachable
 from zlb.core.ids import Endpoint, NodeId, find_machine
 from zlb.core.limits import SOFTWARE_SURVEY_SECONDS_MAX
 from zlb.core.software import Platform
+from zlb.drivers.system.green_threads import sleep
 from zlb.protocols.calls.session import PeerSession
 from zlb.wire.call_batches import RunSetup
 from zlb.wire.capabilities import CURRENT
@@ -73,7 +74,7 @@ class SoftwareSurvey:
             if any(one.software.unanswered or one.blobs.is_incomplete for one in busy):
                 supplied_at = time.monotonic()
             progress.show()
-            time.sleep(POLL_S)
+            sleep(POLL_S)
         return _summarize(bool(self._peers.list_fitting(needs)), list(met.values()))
 
     def _matters(self, session: PeerSession, needs: Needs) -> bool:

@@ -21,8 +21,6 @@ from zlb.drivers.system.green_threads import has_gevent_threads
 POLLED_MAX = 4
 """Sockets and descriptors of links that `zmq.Poller` gets, which is faster for a few."""
 POLLOUT = int(zmq.POLLOUT)
-CAN_NEST = hasattr(selectors.DefaultSelector, "fileno")
-"""Windows has only `select`, which has no descriptor to watch."""
 
 Pollable = zmq.Socket[bytes] | int
 
@@ -32,8 +30,8 @@ class SocketPoller:
 
     def __init__(self) -> None:
         self._poller = make_poller()
-        self._can_nest = CAN_NEST and not has_gevent_threads()
-        """gevent's selector has no descriptor either."""
+        self._can_nest = hasattr(selectors.DefaultSelector, "fileno") and not has_gevent_threads()
+        """The selectors of Windows and of gevent have no descriptor to watch."""
         self._polled_links: set[Pollable] = set()
         self._selector: selectors.BaseSelector | None = None
         self._selector_descriptor = -1

@@ -25,6 +25,7 @@ import msgspec
 from zlb.core.ids import RunId
 from zlb.core.work import DeviceLost, Measure, Outcome, SearchRange, WorkFailed
 from zlb.drivers.devices import messages
+from zlb.drivers.system.green_threads import make_queue
 from zlb.drivers.system.process_trees import ProcessTree
 from zlb.kernels.opencl.description import DeviceInfo
 
@@ -58,7 +59,7 @@ class DeviceProcess:
         self.device = device
         self._on_done = on_done
         self._on_lost = on_lost
-        self._orders: queue.SimpleQueue[messages.Order | None] = queue.SimpleQueue()
+        self._orders: queue.SimpleQueue[messages.Order | None] = make_queue()
         self._ended = threading.Event()
         self._is_closing = False
         self._lock = threading.Lock()

@@ -12,6 +12,8 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
+from zlb.drivers.system.green_threads import close_descriptor
+
 _FLOCK = struct.Struct("hhqqi4x")
 
 
@@ -23,7 +25,7 @@ def mark_directory(path: str) -> Iterator[None]:
 
             with suppress(OSError):  # its file system has no locks
                 descriptor = os.open(path, os.O_RDONLY)
-                stack.callback(os.close, descriptor)
+                stack.callback(close_descriptor, descriptor)
                 fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _FLOCK.pack(fcntl.F_RDLCK, 0, 0, 0, 0))
         yield
 
@@ -34,7 +36,7 @@ def is_directory_marked(path: str) -> bool:
 
         with suppress(OSError), ExitStack() as stack:
             descriptor = os.open(path, os.O_RDONLY)
-            stack.callback(os.close, descriptor)
+            stack.callback(close_descriptor, descriptor)
             obstacle = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, _FLOCK.pack(fcntl.F_WRLCK, 0, 0, 0, 0))
             return bool(_FLOCK.unpack(obstacle)[0] != fcntl.F_UNLCK)
     return False

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from zlb.core.limits import SECOND
 from zlb.drivers.system.errors import os_error
+from zlb.drivers.system.green_threads import close_descriptor
 from zlb.drivers.system.private_files import create_file
 from zlb.drivers.system.raw_files import O_BINARY
 
@@ -94,7 +95,7 @@ def sync_folder(folder: Path) -> None:
             if error.errno != errno.EINVAL:
                 raise
         finally:
-            os.close(opened)
+            close_descriptor(opened)
 
 
 def sync_path(path: Path, sync: Callable[[int], None] = sync_file) -> None:
@@ -102,7 +103,7 @@ def sync_path(path: Path, sync: Callable[[int], None] = sync_file) -> None:
     try:
         sync(descriptor)
     finally:
-        os.close(descriptor)
+        close_descriptor(descriptor)
 
 
 def sync_tree(folder: Path) -> None:

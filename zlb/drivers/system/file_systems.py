@@ -8,6 +8,8 @@ from contextlib import ExitStack, suppress
 from functools import lru_cache
 from typing import Literal
 
+from zlb.drivers.system.green_threads import close_descriptor
+
 Medium = Literal["disk", "memory", "network"]
 
 BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
@@ -73,7 +75,7 @@ def _read_mount_id(directory: str) -> bytes:
     if sys.platform == "linux":
         with suppress(OSError), ExitStack() as opened:
             descriptor = os.open(directory, os.O_PATH)
-            opened.callback(os.close, descriptor)
+            opened.callback(close_descriptor, descriptor)
             for line in opened.enter_context(open(f"/proc/self/fdinfo/{descriptor}", "rb")):
                 if line.startswith(b"mnt_id"):
                     return line.split()[1]

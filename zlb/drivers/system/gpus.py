@@ -16,6 +16,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple
 
+from zlb.drivers.system.green_threads import find_subprocess
+
 CUDA, HIP, ORDINAL = "CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"
 ROCR = "ROCR_VISIBLE_DEVICES"
 ASSIGNED_VARIABLE = "ZLB_CALL_GPUS"
@@ -174,7 +176,7 @@ def _run_tool(command: Sequence[str], consequence: str) -> str:
     if (program := shutil.which(command[0])) is None:
         return ""
     try:
-        output = subprocess.check_output(
+        output: bytes = find_subprocess().check_output(
             [program, *command[1:]], stdin=subprocess.DEVNULL, stderr=subprocess.STDOUT, timeout=TOOL_S
         )
     except (OSError, subprocess.SubprocessError) as error:

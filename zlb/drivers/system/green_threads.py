@@ -1,23 +1,44 @@
-"""Tells whether monkey patching has replaced the program's threads by greenlets.
+"""Ways to wait that suit the program's threads, whatever gevent has patched.
 
-All of zlb's threads then share one real thread with the program, so none may wait in C. gevent patches the waits of the
-standard library, and `bus/green_poller.py` replaces ZeroMQ's. A program may also patch after it has imported zlb, so
-look up `queue.SimpleQueue` and `select.poll` on use instead of importing them by name.
+gevent patches each standard module separately, and possibly after the program has imported zlb. Only `threading`
+decides how zlb's threads must wait:
+
+* If it is patched, they are greenlets that share one real thread with the program, so none may wait in C. They need
+  gevent's queues and pollers, even if the program has not asked for them. `bus/green_poller.py` replaces ZeroMQ's.
+* If not, as after `import grequests`, they need the originals. gevent's queues and pollers belong to the thread that
+  has made them, and its `subprocess` works only in the main thread.
+
+So code that can run in a user's program takes these things from here, each time that it needs one.
 """
 
 from __future__ import annotations
 
 import _thread
+import os
 import sys
 import threading
+import time
 from collections.abc import Callable
-from types import ModuleType
-from typing import Any
+from functools import cache
+from importlib import import_module
+from types import ModuleType, SimpleNamespace
+from typing import TYPE_CHECKING, Any, TypeVar
+
+if TYPE_CHECKING:
+    import select
+    from queue import SimpleQueue
+    from subprocess import Popen
+
+T = TypeVar("T")
+
+
+def _is_patched(module: str) -> bool:
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched(module))
 
 
 def has_gevent_threads() -> bool:
-    monkey = sys.modules.get("gevent.monkey")
-    return monkey is not None and bool(monkey.is_module_patched("threading"))
+    return _is_patched("threading")
 
 
 def find_unpatched(module: ModuleType, name: str) -> Any:
@@ -27,12 +48,77 @@ def find_unpatched(module: ModuleType, name: str) -> Any:
     return getattr(module, name)
 
 
+def make_queue() -> SimpleQueue[Any]:
+    """Return an unbounded queue between threads."""
+    if has_gevent_threads():
+        return import_module("gevent.queue").Queue()  # type: ignore[no-any-return]
+    return find_unpatched(import_module("queue"), "SimpleQueue")()  # type: ignore[no-any-return]
+
+
+if sys.platform != "win32":
+
+    def make_poll() -> select.poll:
+        if has_gevent_threads():
+            return import_module("gevent.select").poll()  # type: ignore[no-any-return]
+        return find_unpatched(import_module("select"), "poll")()  # type: ignore[no-any-return]
+
+
+def sleep(seconds: float) -> None:
+    """Like `time.sleep`, for a loop that waits for another thread."""
+    if has_gevent_threads():
+        import_module("gevent").sleep(seconds)
+    else:
+        time.sleep(seconds)
+
+
+def close_descriptor(descriptor: int) -> None:
+    """For pipes and directories, which gevent's `os.close` leaves to an event loop that a real thread never runs."""
+    if has_gevent_threads():
+        os.close(descriptor)
+    else:
+        find_unpatched(os, "close")(descriptor)
+
+
+def find_subprocess() -> Any:
+    """Return a module `subprocess` with which any thread can start a child."""
+    if _is_patched("subprocess") and not has_gevent_threads():
+        return _load_unpatched_subprocess()
+    return import_module("subprocess")
+
+
+def find_popen() -> type[Popen[Any]]:
+    return find_subprocess().Popen  # type: ignore[no-any-return]
+
+
+@cache
+def _load_unpatched_subprocess() -> ModuleType:
+    """The original `Popen` is of no use, because gevent also removes what it calls. So this is a second import."""
+    from importlib.util import module_from_spec
+
+    patched = import_module("subprocess")
+    spec: Any = patched.__spec__
+    module = module_from_spec(spec)
+    spec.loader.exec_module(module)
+    originals = {name: find_unpatched(os, name) for name in list(vars(os))}
+    vars(module)["os"] = SimpleNamespace(**originals)
+    for name in "SubprocessError", "CalledProcessError", "TimeoutExpired":  # which callers catch
+        vars(module)[name] = getattr(patched, name)
+    return module
+
+
 def start_real_thread(target: Callable[[], None], name: str) -> None:
     """Start a daemon thread that may wait in C. It must use no locks, because those belong to the greenlets."""
     if has_gevent_threads():
         find_unpatched(_thread, "start_new_thread")(target, ())
     else:
         threading.Thread(target=target, name=name, daemon=True).start()
+
+
+def compute_aside(function: Callable[[], T]) -> T:
+    """Call a function that computes for long, and let zlb's other threads run meanwhile. It must use no locks."""
+    if has_gevent_threads():
+        return import_module("gevent").get_hub().threadpool.apply(function)  # type: ignore[no-any-return]
+    return function()
 
 
 def refuse_eventlet() -> None:

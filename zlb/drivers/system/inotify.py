@@ -9,6 +9,8 @@ import threading
 import weakref
 from contextlib import suppress
 
+from zlb.drivers.system.green_threads import close_descriptor
+
 IN_MODIFY = 0x2
 IN_CLOSE_WRITE = 0x8
 IN_ONESHOT = 0x8000_0000
@@ -36,7 +38,7 @@ class _Inotify:
                 self._libc = ctypes.CDLL(None)
                 self._descriptor = self._libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
         if self._descriptor >= 0:
-            self._close = weakref.finalize(self, os.close, self._descriptor)
+            self._close = weakref.finalize(self, close_descriptor, self._descriptor)
 
     def _take_events(self) -> bytes:
         try:

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import IO
 
 from zlb.drivers.system.errors import os_error
+from zlb.drivers.system.green_threads import close_descriptor
 from zlb.drivers.system.raw_files import O_BINARY, pwrite
 
 if sys.platform == "win32":
@@ -116,7 +117,7 @@ def _hold_lock(path: Path, flags: int) -> Iterator[None]:
         lock_descriptor(descriptor, wait=True)
         yield
     finally:
-        os.close(descriptor)
+        close_descriptor(descriptor)
 
 
 def is_open_for_writing(descriptor: int) -> bool | None:

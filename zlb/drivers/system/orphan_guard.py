@@ -26,13 +26,15 @@ _lock = threading.Lock()
 
 def start_guard() -> None:
     """Guard the workers that are started from now on. Windows needs no guard, because it has job objects."""
+    from zlb.drivers.system.green_threads import find_subprocess  # as a script, this file may not find zlb
+
     with _lock:
         if guard_variables or sys.platform == "win32" or getattr(sys, "frozen", False):
             return
         mark = os.urandom(16).hex()
         reader, _kept_open = os.pipe()
         with open(reader, "rb") as lifeline:
-            subprocess.run(
+            find_subprocess().run(
                 ["/bin/sh", "-c", WAIT_THEN_RUN, "zlb-guard", sys.executable, "-P", __file__, mark],
                 stdin=lifeline,
                 stdout=subprocess.DEVNULL,

@@ -10,6 +10,8 @@ from contextlib import suppress
 from functools import cache
 from typing import Any
 
+from zlb.drivers.system.green_threads import find_popen
+
 if sys.platform == "win32":
     from zlb.drivers.system.windows_jobs import JobObject
 
@@ -28,13 +30,13 @@ class ProcessTree:
             self._job = JobObject()
         else:
             script = f"trap '' TERM; read _; kill -s {'TERM' if graceful else 'KILL'} 0"
-            self._guard = subprocess.Popen(script, shell=True, stdin=subprocess.PIPE, process_group=0)
+            self._guard = find_popen()(script, shell=True, stdin=subprocess.PIPE, process_group=0)
 
     def start(self, command: str | Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
         """Start a child, with the options of `subprocess.Popen`."""
         if sys.platform == "win32":
             return self._job.start(command, subprocess.CREATE_NEW_PROCESS_GROUP, **options)
-        return subprocess.Popen(command, process_group=self._guard.pid, **options)
+        return find_popen()(command, process_group=self._guard.pid, **options)
 
     def close(self) -> None:
         """End all processes, without waiting for them."""
@@ -68,11 +70,11 @@ def start_detached(command: Sequence[str], **options: Any) -> subprocess.Popen[b
     """Start a child that survives this process and its terminal."""
     if sys.platform == "win32":
         return subprocess.Popen(command, creationflags=subprocess.CREATE_NO_WINDOW, **options)
-    return subprocess.Popen(command, start_new_session=True, **options)
+    return find_popen()(command, start_new_session=True, **options)
 
 
 def start_foreground(command: str | Sequence[str], **options: Any) -> subprocess.Popen[Any]:
     """Start a child that shares our terminal and its Ctrl-C. On Windows it also ends when this process dies."""
     if sys.platform == "win32":
         return _shared_job().start(command, **options)
-    return subprocess.Popen(command, **options)
+    return find_popen()(command, **options)

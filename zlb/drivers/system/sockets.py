@@ -12,6 +12,8 @@ from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING
 
+from zlb.drivers.system import green_threads
+
 if TYPE_CHECKING:
     from asyncio import StreamReader, StreamWriter
     from pathlib import Path
@@ -48,9 +50,7 @@ if sys.platform == "win32":
             ready, _, _ = select.select(list(self._sockets), (), (), wait_ms and wait_ms / 1000)
             return [(descriptor, POLLIN) for descriptor in ready]
 else:
-
-    def Poller() -> select.poll:  # noqa: N802 - a class on Windows
-        return select.poll()  # see `green_threads.py`
+    Poller = green_threads.make_poll
 
 
 def limit_selectable(connections: int) -> int:

@@ -12,7 +12,13 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from zlb.drivers.system.green_threads import find_unpatched, start_real_thread
+from zlb.drivers.system.green_threads import (
+    close_descriptor,
+    find_popen,
+    find_unpatched,
+    make_poll,
+    start_real_thread,
+)
 from zlb.drivers.system.orphan_guard import guard_variables
 from zlb.drivers.system.wakeup import Wakeup
 from zlb.drivers.system.workers import EXITED, READ_BYTES, REPLIES, TICKET_BYTES
@@ -36,7 +42,8 @@ class WorkerProcess:
         with contextlib.ExitStack() as theirs, contextlib.ExitStack() as ours:
             self._connection, connection = socket.socketpair()
             ours.enter_context(self._connection).setblocking(False)
-            theirs.enter_context(connection).setblocking(True)  # whatever the default timeout is
+            theirs.enter_context(connection)
+            os.set_blocking(connection.fileno(), True)  # whatever the default timeout is, and under gevent
             lifeline, own_lifeline = _open_pipe(theirs, ours)
             self._tickets, self._new_tickets = _open_pipe(ours, ours)
             stdout = _open_pipe(ours, theirs)
@@ -62,7 +69,7 @@ class WorkerProcess:
             self.descriptors = replies[0], stdout[0], stderr[0], _watch_death(self.pid)
             """By event."""
             self.requests = self._connection.fileno()
-            ours.callback(os.close, self.descriptors[EXITED])
+            ours.callback(close_descriptor, self.descriptors[EXITED])
             self._resources = ours.pop_all()
         self.unsent = bytearray()
 
@@ -72,7 +79,7 @@ class WorkerProcess:
         """Start it as the leader of a process group, so a terminal's Ctrl-C goes to the parent only."""
         arguments = [*command, *map(str, inherited)]
         environment = {**environment, **guard_variables}
-        return subprocess.Popen(arguments, pass_fds=inherited, env=environment, process_group=0, **streams)
+        return find_popen()(arguments, pass_fds=inherited, env=environment, process_group=0, **streams)
 
     def flush(self) -> None:
         """Send as much of `unsent` as the connection takes."""
@@ -133,7 +140,7 @@ class ProcessEvents:
     """A selector that lets one thread wait for many processes. After a change, other threads must call `wake`."""
 
     def __init__(self) -> None:
-        self._poller = select.poll()
+        self._poller = make_poll()
         self._watched: dict[int, tuple[int, WorkerProcess]] = {}
         self._wakeup = Wakeup()
         self.wake = self._wakeup.ring
@@ -202,8 +209,8 @@ class ProcessEvents:
 
 def _open_pipe(reader_owner: contextlib.ExitStack, writer_owner: contextlib.ExitStack) -> tuple[int, int]:
     reader, writer = os.pipe()
-    reader_owner.callback(os.close, reader)
-    writer_owner.callback(os.close, writer)
+    reader_owner.callback(close_descriptor, reader)
+    writer_owner.callback(close_descriptor, writer)
     os.set_blocking(reader, False)
     return reader, writer
 
@@ -228,7 +235,7 @@ def _watch_death(pid: int) -> int:
                     queue.control([event], 1)
             else:
                 os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
-        os.close(writer)
+        close_descriptor(writer)
 
     start_real_thread(wait, "zlb-death")
     return reader

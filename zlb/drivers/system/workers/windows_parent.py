@@ -17,6 +17,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from queue import SimpleQueue
 
+from zlb.drivers.system.green_threads import make_queue
 from zlb.drivers.system.workers import READ_BYTES, REPLIES, STDERR, STDOUT, TICKET_BYTES
 
 if sys.platform == "win32":
@@ -63,7 +64,7 @@ class WindowsWorker:
         self._new_tickets = tickets[1]
         self._interrupts = interrupts[1]
         self._last_issued = 0
-        self._requests: SimpleQueue[bytearray | None] = SimpleQueue()
+        self._requests: SimpleQueue[bytearray | None] = make_queue()
         self._threads = [
             threading.Thread(target=self._send, args=(requests[1],), daemon=True),
             threading.Thread(target=self._listen, args=(bell[0],), daemon=True),
