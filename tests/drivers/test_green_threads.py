@@ -1,4 +1,4 @@
-"""A `Grid` in a program whose threads are greenlets."""
+"""A `Grid` in a program that gevent has patched, wholly or in part."""
 
 import subprocess
 import sys
@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.processes import ENOUGH_S, Peer, free_endpoints
+from tests.support.processes import ENOUGH_S, Peer, free_endpoints, spawning
 from zlb import Grid
 
 MODEL = """
@@ -19,38 +19,89 @@ def double(x):
 """
 PROGRAM = """
 import os, sys
-if sys.argv[1] == "late":  # as with gunicorn --preload
+patching, endpoint = sys.argv[1:]
+if patching.startswith("late"):  # as with gunicorn --preload
     import zlb.api.grid, zlb.search.direct_search, zlb.drivers.kernel_threads, zlb.drivers.step_thread
 from gevent import monkey
-monkey.patch_all()
+exec(patching.removeprefix("late "), vars(monkey))
 import gevent, model, zlb
 from zlb.drivers.bus import socket_poller
+from zlb.drivers.system import green_threads
+from zlb.tasks.requests import connection
 
 socket_poller.POLLED_MAX = 0  # as with many peers
 vars(os).pop("pidfd_open", None)  # as in conda's Python
 nice = os.nice(0)
-for where in 1, sys.argv[2]:
+
+
+def decode_when_others_have_run(*arguments, decode=connection.read_answer):
+    while not turns:  # nothing here lets another greenlet of this thread run
+        monkey.get_original("time", "sleep")(0.01)
+        decoding.append(True)
+    return decode(*arguments)
+
+
+for where in 1, endpoint:
     with zlb.Grid(where, wait=60) as grid:
         serving = grid.options(balance=True)
         clients = [gevent.spawn(lambda x: serving.submit("double", x).result(), x) for x in range(5)]
         assert [client.get() for client in clients] == [0, 2, 4, 6, 8]
         assert grid.submit(abs, -1).result() == 1
-        assert grid.search("sha256", range(1000), difficulty=1).result()
+        assert grid.options(outputs=["out"]).submit(os.system, "echo 1 > out").result() == 0
+        assert list(grid.map(abs, [-1, -2], checkpoint=f"journal{where == 1}")) == [1, 2]
+        if where == 1:  # another thread starts the next worker
+            opened = len(os.listdir("/dev/fd"))
+            assert isinstance(grid.options(retries=2).submit(os._exit, 3).exception(), zlb.WorkerLost)
+            while len(os.listdir("/dev/fd")) > opened:
+                green_threads.sleep(0.01)
+        else:
+            turns, decoding = [], []
+            connection.read_answer = decode_when_others_have_run
+            large = serving.submit("double", [0.5] * 20_000)
+            while not decoding:
+                gevent.sleep(0.01)
+            turns.append(True)
+            assert large.result() == [0.5] * 40_000
+        if patching.endswith("patch_all()"):
+            assert grid.search("sha256", range(1000), difficulty=1).result()
+with zlb.Pool(1) as pool:
+    called = []
+    assert pool.apply_async(abs, [-7], callback=called.append).get() == called[0] == 7
 assert os.nice(0) == nice
 """
+PATCHINGS = [
+    "patch_all()",
+    "late patch_all()",
+    "late patch_all(thread=False)",
+    "patch_all(thread=False, select=False)",  # as `import grequests` does
+    "patch_thread()",
+]
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    site = tmp_path_factory.mktemp("site")
+    (site / "model.py").write_text(MODEL)
+    return {"PYTHONPATH": str(site)}
+
+
+@pytest.fixture(scope="module")
+def endpoint(environment, site):
+    pytest.importorskip("gevent")
+    (endpoint,) = free_endpoints(1)
+    options = "--listen", endpoint, "--slots=1", "--nice=0", "--simd=hashlib", "--tasks=model"
+    with spawning(environment) as spawn:
+        spawn(Peer, "zlb.cli.commands.peer", *options, more=site, prefix=("env",)).wait_for(
+            "serving the tasks"
+        )
+        yield endpoint
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("patching", ["first", "late"])
-def test_requests_calls_and_searches_work_under_gevent(spawn, environment, tmp_path, patching):
-    pytest.importorskip("gevent")
-    (tmp_path / "model.py").write_text(MODEL)
-    (endpoint,) = free_endpoints(1)
-    path = {"PYTHONPATH": str(tmp_path)}
-    options = "--listen", endpoint, "--slots=1", "--nice=0", "--simd=hashlib", "--tasks=model"
-    spawn(Peer, "zlb.cli.commands.peer", *options, more=path, prefix=("env",)).wait_for("serving the tasks")
+@pytest.mark.parametrize("patching", PATCHINGS)
+def test_requests_calls_and_searches_work_under_gevent(environment, site, endpoint, tmp_path, patching):
     command = [sys.executable, "-c", PROGRAM, patching, endpoint]
-    assert subprocess.call(command, env={**environment, **path}, timeout=4 * ENOUGH_S) == 0
+    assert subprocess.call(command, env=environment | site, cwd=tmp_path, timeout=4 * ENOUGH_S) == 0
 
 
 def test_eventlet_is_refused(monkeypatch):

@@ -7,10 +7,12 @@ import re
 import signal
 import sys
 import tempfile
+import threading
 import time
 from contextlib import closing, contextmanager
 from importlib import import_module
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -138,6 +140,63 @@ def test_data_and_exceptions_follow_the_same_rules_everywhere(anywhere):
         return {await anywhere.submit("find_loop"), await anywhere.submit("find_loop")}
 
     assert len(asyncio.run(ask_twice())) == 1
+
+
+@pytest.fixture
+def unpacking(monkeypatch):
+    """Holds up the unpacking of long lists: `began` has an entry for each, and `go` lets all finish."""
+    unpacking = SimpleNamespace(began=[], go=threading.Event())
+
+    def read_answer(*arguments, read=connection.read_answer):
+        unpacking.began.append(True)
+        assert unpacking.go.wait(ENOUGH_S)
+        return read(*arguments)
+
+    monkeypatch.setattr(connection, "read_answer", read_answer)
+    yield unpacking
+    unpacking.go.set()
+
+
+def test_a_long_list_delays_no_other_result_and_callbacks_stay_in_one_thread(serving, unpacking):
+    threads = []
+    large = serving.submit("evaluate", "[0.5] * 40_000")
+    large.add_done_callback(lambda _: threads.append(threading.current_thread().name))
+    wait_until(lambda: unpacking.began)
+    assert evaluate(serving, "[0.5] * 2_000") == [0.5] * 2_000
+    assert evaluate(serving, "[bytes(1 << 20)]") == [bytes(1 << 20)]
+    assert not large.done()
+    unpacking.go.set()
+    assert large.result(ENOUGH_S) == [0.5] * 40_000
+    wait_until(lambda: threads)
+    assert threads == ["zlb-requests"]
+
+
+def test_shutdown_keeps_a_result_that_is_being_unpacked_and_skips_a_cancelled_one(replica, unpacking):
+    others = set(threading.enumerate())
+    grid = Grid(replica.endpoint, wait=ENOUGH_S)
+    futures = [grid.options(balance=True).submit("evaluate", "[0.5] * 40_000") for _ in range(2)]
+    wait_until(lambda: unpacking.began and all(future.where for future in futures))
+    assert evaluate(grid.options(balance=True), "1") == 1  # both have been passed on by now
+    grid.shutdown(wait=False, cancel_futures=True)
+    kept, cancelled = futures
+    assert not kept.done() and cancelled.cancel()
+    unpacking.go.set()
+    assert kept.result(ENOUGH_S) == [0.5] * 40_000
+    wait_until(lambda: all(thread.name != "zlb-results" for thread in set(threading.enumerate()) - others))
+    assert len(unpacking.began) == 1
+
+
+def test_a_peer_warns_once_about_a_default_in_a_batch(spawn, site):
+    peer = start_replica(spawn, site, "--slots=2")
+    with Grid(peer.endpoint, wait=ENOUGH_S) as grid:
+        pids = set()
+        while len(pids) < 2:
+            futures = [grid.options(balance=True).submit("evaluate", "os.getpid()") for _ in range(8)]
+            pids.update(future.result(ENOUGH_S) for future in futures)
+        evaluate(grid.options(balance=True), "print('the last line', flush=True)")
+    peer.wait_for("the last line")
+    (warning,) = (line for line in peer.said if "batch=" in line)
+    assert "evaluate_all has batch=" in warning and "Declare tags=None" in warning
 
 
 @contextmanager

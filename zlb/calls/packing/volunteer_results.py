@@ -44,6 +44,10 @@ class InvalidData(ValueError):
     pass
 
 
+class TooManyValues(ValueError):
+    pass
+
+
 class DataResults(NamedTuple):
     """Results that must not be unpickled. They are neither `bytes` nor a `Blob`, which `unpack_results` takes."""
 
@@ -62,15 +66,16 @@ def decode_results(results: DataResults, calls: int) -> Decoded:
     """Read the results of at most `calls` calls. Raise `InvalidData`, and nothing else."""
     try:
         document, *buffers = _split(results.packed)
-        reader = _DataReader(document, iter(buffers), ENVELOPE_VALUES + VALUES_PER_CALL * calls)
+        values_max = limits.DATA_VALUES_MAX + ENVELOPE_VALUES + VALUES_PER_CALL * calls
+        reader = _DataReader(document, iter(buffers), values_max)
         return _open_envelope(reader.read_whole(), calls)
     except Exception as error:  # noqa: BLE001 - struct, NumPy and the built-in types each have their own
         raise InvalidData(escape_controls(str(error)[: limits.TEXT_BYTES_MAX])) from None
 
 
-def decode_value(document: bytes) -> Any:
+def decode_value(document: bytes, values_max: int = limits.DATA_VALUES_MAX) -> Any:
     """Read the only value of a `DataWriter` without buffers. A malformed document may raise any `Exception`."""
-    return _DataReader(memoryview(document), iter(()), 0).read_whole()
+    return _DataReader(memoryview(document), iter(()), values_max).read_whole()
 
 
 def _split(packed: bytes | Blob) -> list[memoryview]:
@@ -84,9 +89,9 @@ def _split(packed: bytes | Blob) -> list[memoryview]:
 
 
 class _DataReader:
-    def __init__(self, document: memoryview, buffers: Iterator[memoryview], extra_values: int) -> None:
+    def __init__(self, document: memoryview, buffers: Iterator[memoryview], values_max: int) -> None:
         self._document, self._buffers = document, buffers
-        self._values_left = limits.DATA_VALUES_MAX + extra_values
+        self._values_left = values_max
         self.offset = 0
 
     def read_whole(self) -> Any:
@@ -120,7 +125,7 @@ class _DataReader:
     def _read_items(self, count: int, depth: int) -> list[Any]:
         self._values_left -= count
         if self._values_left < 0:
-            raise ValueError(f"it has more than {limits.DATA_VALUES_MAX:,} values")
+            raise TooManyValues(f"it has more than {limits.DATA_VALUES_MAX:,} values")
         if depth >= limits.DATA_DEPTH_MAX + ENVELOPE_DEPTH:
             raise ValueError(f"it is nested more than {limits.DATA_DEPTH_MAX} deep")
         return [self.read(depth + 1) for _ in range(count)]

@@ -2,6 +2,9 @@
 
 The program's threads pack the arguments, and pass steps to the thread `zlb-requests`. Only that thread touches the
 node. It unpacks the results and finishes the futures. `_changed` guards what both kinds of threads use.
+
+Unpacking a long list takes seconds, in which that thread would answer no other request and send no heartbeat. So the
+thread `zlb-results` unpacks those, and passes them back. All callbacks therefore run in `zlb-requests`.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ import os
 import random
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -22,6 +25,7 @@ import zmq
 from zlb.calls.client.options import Options
 from zlb.calls.client.program_exit import check_not_exiting, live_queues
 from zlb.calls.future import Future
+from zlb.calls.packing.volunteer_results import TooManyValues, decode_value
 from zlb.core import humanize
 from zlb.core.effects import Effect
 from zlb.core.errors import NobodyAnswers
@@ -32,6 +36,8 @@ from zlb.core.timers import NEVER
 from zlb.core.work import Ending
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
+from zlb.drivers.step_thread import StepThread
+from zlb.drivers.system.green_threads import compute_aside
 from zlb.drivers.system.signals import wait_interruptibly
 from zlb.drivers.system.this_process import expect_large_messages
 from zlb.membership.connections import open_bus
@@ -41,6 +47,9 @@ from zlb.protocols.balancing.requests.client import RequestEnded, Unserved
 from zlb.protocols.balancing.requests.lanes import Request
 from zlb.protocols.balancing.requests.replicas import Wanted
 from zlb.tasks.requests.payloads import pack_arguments, read_answer
+
+QUICK_BYTES_MAX, QUICK_VALUES_MAX = 256 << 10, 1_000
+"""A result within either limit is unpacked at once. An array of any size counts as a few values."""
 
 log = logging.getLogger("zlb")
 
@@ -54,7 +63,7 @@ class RequestConnection:
         self._changed = threading.Condition()
         self._ids = itertools.count()
         self._open: dict[int, tuple[Request, Future[Any]]] = {}
-        """The requests that the node has not ended. A cancelled one stays until then, as do its arguments."""
+        """The requests that have no outcome yet. A cancelled one stays until the node ends it, as do its arguments."""
         self._open_bytes = 0
         self._awaited: set[int] = set()
         """Those of them whose futures are not done."""
@@ -73,6 +82,7 @@ class RequestConnection:
         wait_ns = None if wait_s is None else int(min(wait_s * SECOND, NEVER))
         self._node = RequestSubmitter(bus.me, time.time_ns(), target.endpoints, random.Random(), wait_ns)
         self._reactor = Reactor(self._node, bus, self._on_event)
+        self._unpacker = StepThread("zlb-results", "a result was not unpacked")
         self._thread = threading.Thread(target=self._run, name="zlb-requests", daemon=True)
         live_queues[self] = True
         self._thread.start()
@@ -169,6 +179,7 @@ class RequestConnection:
             for request, future in left.values():
                 future.finish(None, WorkerLost(failure))
                 self._stop_awaiting(request.id)
+            self._unpacker.close()
             self._context.term()  # delivers the goodbyes
             live_queues.pop(self, None)
 
@@ -190,21 +201,28 @@ class RequestConnection:
 
     def _on_ended(self, ended: RequestEnded) -> None:
         with self._changed:
-            request, future = self._open.pop(ended.request)
-            self._open_bytes -= len(request.params)
+            request, future = self._open[ended.request]
         future.where = ended.node
-        try:
-            result = self._read_result(request, ended)
-        except Exception as error:  # noqa: BLE001 - raised to whoever asks for the result
-            future.finish(None, error.with_traceback(None))
+        result, error = _try(partial(self._read_result, request, ended))
+        if isinstance(error, TooManyValues):
+            future.begin()  # the node has forgotten it, and `shutdown` must not take it for a waiting one
+            self._unpacker.submit(partial(self._unpack, future, ended))
         else:
-            future.finish(result, None)
-        self._stop_awaiting(request.id)
+            self._finish(request.id, result, error)
+
+    def _finish(self, request_id: int, result: Any, error: Exception | None) -> None:
+        with self._changed:
+            request, future = self._open.pop(request_id)
+            self._open_bytes -= len(request.params)
+        future.finish(result, error)
+        self._stop_awaiting(request_id)
 
     def _read_result(self, request: Request, ended: RequestEnded) -> Any:
-        """Return what the task has returned, or raise what the program is to see."""
+        """Return what the task has returned, or raise what the program is to see, or `TooManyValues`."""
+        if ended.ending is Ending.RETURNED and len(ended.value) > QUICK_BYTES_MAX:
+            return decode_value(ended.value, QUICK_VALUES_MAX)
         if ended.ending is Ending.RETURNED:
-            return read_answer("", Ending.RETURNED, ended.value)
+            return decode_value(ended.value)
         subject = request.wanted.task
         if ended.node:
             subject += f" on {_show(ended.node)}"
@@ -226,6 +244,27 @@ class RequestConnection:
         if not self._node.neighbours.count:
             raise Unreachable(str(NobodyAnswers("peer", self._endpoints)))
         raise Refused(f"no peer serves {request.wanted}: {why}")
+
+    # -- in the thread `zlb-results`
+
+    def _unpack(self, future: Future[Any], ended: RequestEnded) -> None:
+        result, error = None, None
+        if not future.cancelled():
+            unpack = partial(read_answer, "", Ending.RETURNED, ended.value)
+            result, error = compute_aside(partial(_try, unpack))
+
+        def finish(_now: int) -> list[Effect]:
+            self._finish(ended.request, result, error)
+            return []
+
+        self._reactor.call(finish)
+
+
+def _try(read: Callable[[], Any]) -> tuple[Any, Exception | None]:
+    try:
+        return read(), None
+    except Exception as error:  # noqa: BLE001 - raised to whoever asks for the result
+        return None, error.with_traceback(None)
 
 
 def _show(text: str) -> str:
