@@ -26,6 +26,7 @@ pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no 
             1000,
             True,
         ),
+        ("0::/a", {"memory.max": "5000", "memory.stat": "anon 4900", "a/memory.max": "1000"}, 1000, True),
         ("4:memory:/", {"memory/memory.limit_in_bytes": str(1 << 63)}, None, False),
     ],
 )

@@ -18,7 +18,7 @@ def double(x):
     return 2 * x
 """
 PROGRAM = """
-import os, sys
+import contextlib, os, subprocess, sys
 patching, endpoint = sys.argv[1:]
 if patching.startswith("late"):  # as with gunicorn --preload
     import zlb.api.grid, zlb.search.direct_search, zlb.drivers.kernel_threads, zlb.drivers.step_thread
@@ -68,6 +68,9 @@ with zlb.Pool(1) as pool:
     called = []
     assert pool.apply_async(abs, [-7], callback=called.append).get() == called[0] == 7
 assert os.nice(0) == nice
+with contextlib.suppress(subprocess.CalledProcessError):
+    green_threads.find_subprocess().check_call(["false"])
+    sys.exit("its failure was not noticed")
 """
 PATCHINGS = [
     "patch_all()",

@@ -25,7 +25,6 @@ from types import ModuleType, SimpleNamespace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 if TYPE_CHECKING:
-    import select
     from queue import SimpleQueue
     from subprocess import Popen
 
@@ -55,12 +54,11 @@ def make_queue() -> SimpleQueue[Any]:
     return find_unpatched(import_module("queue"), "SimpleQueue")()  # type: ignore[no-any-return]
 
 
-if sys.platform != "win32":
-
-    def make_poll() -> select.poll:
-        if has_gevent_threads():
-            return import_module("gevent.select").poll()  # type: ignore[no-any-return]
-        return find_unpatched(import_module("select"), "poll")()  # type: ignore[no-any-return]
+def make_poll() -> Any:
+    """Return a `select.poll`, which Windows lacks."""
+    if has_gevent_threads():
+        return import_module("gevent.select").poll()
+    return find_unpatched(import_module("select"), "poll")()
 
 
 def sleep(seconds: float) -> None:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING
 
-from zlb.drivers.system import green_threads
+from zlb.drivers.system.green_threads import make_poll
 
 if TYPE_CHECKING:
     from asyncio import StreamReader, StreamWriter
@@ -50,7 +50,7 @@ if sys.platform == "win32":
             ready, _, _ = select.select(list(self._sockets), (), (), wait_ms and wait_ms / 1000)
             return [(descriptor, POLLIN) for descriptor in ready]
 else:
-    Poller = green_threads.make_poll
+    Poller = make_poll
 
 
 def limit_selectable(connections: int) -> int:
