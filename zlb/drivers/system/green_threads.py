@@ -6,7 +6,7 @@ decides how zlb's threads must wait:
 * If it is patched, they are greenlets that share one real thread with the program, so none may wait in C. They need
   gevent's queues and pollers, even if the program has not asked for them. `bus/green_poller.py` replaces ZeroMQ's.
 * If not, as after `import grequests`, they need the originals. gevent's queues and pollers belong to the thread that
-  has made them, and its `subprocess` works only in the main thread.
+  has made them, its `os.close` needs an event loop, and its `subprocess` works only in the main thread.
 
 So code that can run in a user's program takes these things from here, each time that it needs one.
 """
