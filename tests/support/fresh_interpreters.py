@@ -70,7 +70,7 @@ def pytest_addoption(parser):
         "--fresh",
         type=int,
         metavar="N",
-        help="run each file in a fresh interpreter: N files with real processes at once, beside those that only compute",
+        help="give each file a fresh interpreter, and run N at once beside those that only compute",
     )
 
 

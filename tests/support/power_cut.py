@@ -14,7 +14,7 @@ def cut_power(pid: int) -> None:
     """
     parent = psutil.Process(pid)
     parent.suspend()  # so that it replaces no child
-    wait_until(lambda: parent.status() == psutil.STATUS_STOPPED)
+    wait_until(lambda: parent.status() in (psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE))
     victims = *parent.children(recursive=True), parent
     for victim in victims:
         with suppress(psutil.NoSuchProcess):  # it has ended by itself
