@@ -14,6 +14,9 @@ from pathlib import Path
 
 import psutil
 
+from tests.support.power_cut import cut_power
+from tests.support.waiting import is_alive
+
 PR_SET_CHILD_SUBREAPER = 36
 
 
@@ -63,11 +66,8 @@ class Process:
     def kill(self) -> None:
         """End it and all its descendants at once, as a power cut does."""
         if not self.has_ended():
-            descendants = psutil.Process(self.pid).children(recursive=True)
-            os.kill(self.pid, signal.SIGKILL)
-            _kill_all(descendants)
+            cut_power(self.pid)
             self.has_ended(60)
-            wait_until(lambda: not any(map(_is_alive, descendants)), "the end of killed processes", 60)
 
 
 class Launcher:
@@ -129,7 +129,7 @@ def describe_descendants(spared: list[int]) -> list[str]:
     lines = []
     for process in psutil.Process().children(recursive=True):
         with suppress(psutil.NoSuchProcess):
-            if process.pid not in spared and _is_alive(process):
+            if process.pid not in spared and is_alive(process.pid):
                 state = "(frozen) " if process.status() == psutil.STATUS_STOPPED else ""
                 lines.append(state + " ".join(process.cmdline()))
     return lines
@@ -139,10 +139,3 @@ def _kill_all(processes: list[psutil.Process]) -> None:
     for process in processes:
         with suppress(psutil.NoSuchProcess):
             process.kill()
-
-
-def _is_alive(process: psutil.Process) -> bool:
-    try:
-        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return False
