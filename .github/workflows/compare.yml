@@ -23,6 +23,10 @@ jobs:
           - { subject: tasks, seeds: 200 }
           - { subject: engines, seeds: 300 }
           - { subject: engines --mode ray, seeds: 40 }
+          - { subject: spares, seeds: 200 }
+          - { subject: volunteers, seeds: 200 }
+          - { subject: kernels, seeds: 2000 }
+          - { subject: kernels --having whole, seeds: 100 }
           - { subject: jobs, seeds: 50 }
           - { subject: examples, seeds: 200 }
     runs-on: ubuntu-latest
@@ -37,6 +41,6 @@ jobs:
       - run: apt-get -qq update && apt-get -qq install --yes --no-install-recommends bubblewrap iproute2 nftables
       - if: matrix.subject == 'examples'
         run: bin/compare --seeds 0 && .venv/bin/python -m pip install --quiet -c constraints.txt scipy sympy scikit-learn
-      - if: startsWith(matrix.subject, 'engines')
+      - if: startsWith(matrix.subject, 'engines') || startsWith(matrix.subject, 'kernels')
         run: bin/compare --seeds 0 && .venv/bin/python -m pip install --quiet -c constraints.txt distributed ray
-      - run: bin/compare ${{ matrix.subject }} --first $((GITHUB_RUN_NUMBER * 1000)) --seeds ${{ matrix.seeds }}
+      - run: bin/compare ${{ matrix.subject }} --first $((GITHUB_RUN_NUMBER * 2000)) --seeds ${{ matrix.seeds }}

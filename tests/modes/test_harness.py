@@ -10,6 +10,7 @@ import pytest
 from tests.compat.releases import RELEASE_0_6, RELEASE_0_7
 from tests.modes import trial
 from tests.modes.choices import list_choices
+from tests.modes.command_line import SUBJECTS
 from tests.modes.commands import Commands
 from tests.modes.documented import DOCUMENTED
 from tests.modes.generator import draw_scenario
@@ -167,3 +168,10 @@ def test_shrinking_keeps_only_what_the_difference_needs():
     drawn = Scenario("far-keeper", work, Morning("repeat", from_elsewhere=True), Fault("kill collector", 7))
     shrunk, _ = trial.shrink(drawn, play(drawn), play)
     assert shrunk == Scenario("detached", Commands(tag=True), Morning("repeat"))
+
+
+def test_the_nightly_workflow_draws_fresh_seeds_of_every_subject(root):
+    workflow = root / ".github/workflows/compare.yml"
+    if not workflow.exists():
+        pytest.skip("not applicable: the sdist has no workflows")
+    assert set(re.findall(r"subject: (\w+)", workflow.read_text())) == set(SUBJECTS)
