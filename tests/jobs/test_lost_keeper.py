@@ -35,6 +35,13 @@ commit = KeeperLink.commit
 KeeperLink.commit = lambda *arguments: (commit(*arguments), os._exit(9))
 runpy.run_module("zlb", run_name="__main__")
 """
+PATIENT = """
+import runpy
+from zlb.jobs import dismissals
+dismissals.DISMISS_S = 60.0
+runpy.run_module("zlb", run_name="__main__")
+"""
+"""A command for which a former keeper stops in time, even on a loaded machine."""
 
 
 @pytest.fixture(scope="module")
@@ -102,10 +109,10 @@ def test_interrupted_move_is_repeated_and_the_former_keeper_stops_by_itself(lab)
     lab.start_peer("keeper")
     lab.wait_until(lambda: lab.kept(job).read_summary().detail == JOB_MOVED)
     lab.gate.touch()
-    lab.zlb("laptop", "wait")
+    lab.python("laptop", "-c", PATIENT, "wait")
     assert (lab.home / "table").read_text() == "a\nb\n"
     assert sorted(os.listdir(lab.home)) == ["a.gz", "b.gz", "table"]
-    await_dismissal(lab, job)
+    assert not lab.kept(job).exists()
     assert not (own(lab, job).path / "spare").exists()
 
 
