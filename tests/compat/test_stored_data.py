@@ -50,6 +50,7 @@ later_releases = pytest.mark.parametrize(
         "9c4c0ef",
         "bb4c079",
         "85a11a3",
+        "d5ba7ed",
     ],
     indirect=True,
 )
@@ -66,6 +67,7 @@ recent_releases = pytest.mark.parametrize(
         "9c4c0ef",
         "bb4c079",
         "85a11a3",
+        "d5ba7ed",
     ],
     indirect=True,
 )
