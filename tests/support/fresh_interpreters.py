@@ -34,6 +34,7 @@ import pytest
 
 from tests.support.module_process import share_fork_server
 from tests.support.scopes import is_computing, rank_file
+from zlb.drivers.system.priorities import lower_autogroup
 
 PR_SET_CHILD_SUBREAPER = 36
 LOWEST_PRIORITY = 19
@@ -272,13 +273,8 @@ def count_cpu_s(servers):
 
 def lower_priority():
     os.nice(LOWEST_PRIORITY)
-    autogroup = Path("/proc/self/autogroup")
-    while os.access(autogroup, os.W_OK):
-        try:
-            autogroup.write_text(str(LOWEST_PRIORITY))
-            return
-        except BlockingIOError:  # all unprivileged processes together may do that ten times a second
-            time.sleep(0.1)
+    while not lower_autogroup("self", LOWEST_PRIORITY):
+        time.sleep(0.1)
 
 
 def reap_until(pid):
