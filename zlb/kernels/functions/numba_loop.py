@@ -23,10 +23,16 @@ import numpy as np
 from numba import njit, types
 from numba.extending import intrinsic
 
-from zlb.kernels.functions import numba_arithmetic, numba_random
+from zlb.kernels.functions import numba_arithmetic, numba_guards, numba_random
 from zlb.kernels.functions.compiler.code import Cause, Place, Reason
 from zlb.kernels.functions.loops import RECORDS_MAX, Batch, Runner
-from zlb.kernels.functions.numba_prospects import is_seeded, list_outside, look_up, name_random_function
+from zlb.kernels.functions.numba_prospects import (
+    is_seeded,
+    list_narrow_integers,
+    list_outside,
+    name_random_function,
+)
+from zlb.kernels.functions.numba_rewriter import LEAVE_TO_PYTHON, Rewriter
 from zlb.kernels.functions.references import is_library
 from zlb.kernels.hashes.codegen import compile_cache
 
@@ -55,23 +61,6 @@ EXCEPTIONS_MAX = 50
 `try`. It does not begin so, because that makes a kernel with arrays up to three times slower."""
 MAKE_STATE = "_zlb_state = _zlb_random.make_state()"
 EXCEPTION = ast.Name("Exception", ast.Load())
-LEAVE_TO_PYTHON = ast.Return(ast.Constant(-1))
-OPERATORS: dict[type[ast.operator], str] = {
-    ast.Add: "add",
-    ast.Sub: "subtract",
-    ast.Mult: "multiply",
-    ast.Div: "divide",
-    ast.LShift: "shift",
-    ast.RShift: "shift_right",
-    ast.Pow: "power",
-}
-FUNCTIONS = {
-    (id(pow), 2): "power",
-    (id(abs), 1): "take_magnitude",
-    (id(sum), 1): "add_up",
-    (id(sum), 2): "add_up",
-}
-"""By the identity of a built-in function, and the number of its arguments."""
 
 
 class NumbaRefused(Exception):
@@ -99,7 +88,7 @@ class NumbaLoop:
         self._values = values
         self._outside = list_outside(function, definition)
         self._names = [argument.arg for argument in definition.args.args]
-        rewriter = _Rewriter(self._outside, is_seeded(function))
+        rewriter = Rewriter(self._outside, is_seeded(function), bool(list_narrow_integers(function)))
         first = ast.parse(MAKE_STATE).body if rewriter.is_seeded else []
         self._body = [*first, *map(rewriter.visit, definition.body), ast.Return(ast.Constant(0))]
         self._exceptions = itertools.count(1)
@@ -140,64 +129,6 @@ class NumbaLoop:
         return find
 
 
-class _Rewriter(ast.NodeTransformer):
-    """Replaces operators with those of `numba_arithmetic`, and integers of more than 64 bits with an overflow.
-
-    To numba those from 2^63 to 2^64 are unsigned, and what it computes with them is not what Python does. If the kernel
-    seeds `random`, that module's functions become those of `numba_random`.
-    """
-
-    def __init__(self, outside: Mapping[str, object], is_seeded: bool) -> None:
-        self._outside = outside
-        self.is_seeded = is_seeded
-
-    def visit(self, node: ast.AST) -> Any:
-        value = look_up(node, self._outside)
-        if isinstance(value, int) and not -(2**63) <= value < 2**63:
-            return _call("power", ast.Constant(2), ast.Constant(63))
-        return super().visit(node)
-
-    def visit_BinOp(self, node: ast.BinOp) -> ast.AST:
-        self.generic_visit(node)
-        name = OPERATORS.get(type(node.op))
-        return node if name is None else _call(name, node.left, node.right)
-
-    def visit_UnaryOp(self, node: ast.UnaryOp) -> ast.AST:
-        self.generic_visit(node)
-        is_negation = isinstance(node.op, ast.USub) and not isinstance(node.operand, ast.Constant)
-        return _call("negate", node.operand) if is_negation else node
-
-    def visit_Call(self, node: ast.Call) -> ast.AST:
-        self.generic_visit(node)
-        callee = look_up(node.func, self._outside)
-        if self.is_seeded and (drawing := name_random_function(callee)):
-            replacement = ast.Attribute(ast.Name("_zlb_random", ast.Load()), drawing, ast.Load())
-            return ast.Call(replacement, [ast.Name("_zlb_state", ast.Load()), *node.args], node.keywords)
-        name = FUNCTIONS.get((id(callee), len(node.args)))
-        return node if name is None or node.keywords else _call(name, *node.args)
-
-    def visit_AugAssign(self, node: ast.AugAssign) -> ast.AST:
-        """The rewritten statement evaluates its target twice, so that must not contain a call."""
-        name, target = OPERATORS.get(type(node.op)), node.target
-        has_call = any(isinstance(one, ast.Call) for one in ast.walk(target))
-        self.generic_visit(node)
-        if name is None or has_call:
-            return node
-        old = ast.parse(ast.unparse(node.target), mode="eval").body
-        owner = old.value if isinstance(old, ast.Subscript) else ast.Constant(None)
-        return ast.Assign([node.target], _call(f"update_{name}", owner, old, node.value))
-
-    def visit_ExceptHandler(self, node: ast.ExceptHandler) -> ast.AST:
-        """The exception may be an overflow, which Python does not have."""
-        return ast.ExceptHandler(node.type, node.name, [LEAVE_TO_PYTHON])
-
-
-def _call(name: str, *arguments: ast.expr) -> ast.expr:
-    return ast.Call(
-        ast.Attribute(ast.Name("_zlb_checked", ast.Load()), name, ast.Load()), list(arguments), []
-    )
-
-
 def _define_loop(source: str, count: int, outside: Mapping[str, object]) -> Any:
     """Return the function of `LOOP`, for a kernel with `count` parameters after the integer."""
     names = "".join(f"p{at}, " for at in range(count))
@@ -210,6 +141,7 @@ def _define_loop(source: str, count: int, outside: Mapping[str, object]) -> Any:
     module.__dict__.update(
         outside,
         _zlb_checked=numba_arithmetic,
+        _zlb_guards=numba_guards,
         _zlb_random=numba_random,
         _zlb_compile=partial(njit, nogil=True, cache=path is not None),
         _zlb_peek=peek,

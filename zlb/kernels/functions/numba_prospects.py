@@ -106,17 +106,24 @@ def _can_replace_random(
     return True
 
 
-def explain_doubt(function: FunctionType) -> str:
-    """Return what the user must know if numba compiles a kernel. Nothing is news to one who calls numba's functions."""
+def list_narrow_integers(function: FunctionType) -> list[str]:
+    """Return the types other than `int64` that a kernel names, or that its tables have."""
     reached = list_reached(function)
     kinds = [value.dtype.type if isinstance(value, np.ndarray | np.generic) else value for value in reached]
-    integers = {kind.__name__ for kind in kinds if isinstance(kind, type) and issubclass(kind, np.integer)}
-    numbas = [value for value in reached if type(value).__module__.startswith("numba.")]
-    integers |= {
-        value.name for value in numbas if type(value).__name__ == "Integer"
-    }  # such as `numba.uint32`
-    if narrow := ", ".join(sorted(integers - {"int64", "integer"})):
+    names = {kind.__name__ for kind in kinds if isinstance(kind, type) and issubclass(kind, np.integer)}
+    own_types = [value for value in reached if _is_numbas(value) and type(value).__name__ == "Integer"]
+    names.update(own_type.name for own_type in own_types)  # such as `numba.uint32`
+    return sorted(names - {"int64", "integer"})
+
+
+def explain_doubt(function: FunctionType) -> str:
+    """Return what the user must know if numba compiles a kernel. Nothing is news to one who calls numba's functions."""
+    if narrow := ", ".join(list_narrow_integers(function)):
         return f"It does not wrap {narrow} as NumPy does, and may miss hits: compute with int() and masks"
-    if numbas:
+    if any(map(_is_numbas, list_reached(function))):
         return ""
     return "In its lists and functions, integers wrap at 64 bits and floats may round differently"
+
+
+def _is_numbas(value: object) -> bool:
+    return type(value).__module__.startswith("numba.")
