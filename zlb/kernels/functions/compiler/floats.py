@@ -8,6 +8,8 @@ import platform
 import sys
 from functools import cache, partial
 
+import numpy as np
+
 from zlb.kernels.functions.compiler import integers
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.values import (
@@ -106,7 +108,8 @@ def find_magnitude(flow: Flow, double: str) -> str:
 
 def take_root(flow: Flow, number: Value, kind: type) -> Value:
     double = to_double(flow, number)
-    flow.give_up_if(flow.emit(f"fcmp olt double {double}, 0.0"), "the root of a negative number")
+    if kind is float or np.geterr()["invalid"] not in ("warn", "ignore"):  # otherwise NumPy returns NaN
+        flow.give_up_if(flow.emit(f"fcmp olt double {double}, 0.0"), "the root of a negative number")
     return Value(Float(kind), (flow.call("llvm.sqrt.f64", "double", ("double", double)),))
 
 

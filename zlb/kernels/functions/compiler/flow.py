@@ -22,6 +22,7 @@ from zlb.kernels.functions.compiler.values import (
     Record,
     Site,
     Union,
+    Unsettled,
     Value,
     join,
     list_options,
@@ -32,6 +33,8 @@ from zlb.kernels.functions.compiler.values import (
 
 Variable = tuple[Site, str]
 """The call that it belongs to, and its name."""
+GROWN_RECORDS_MAX = 5
+"""The tuples within a variable whose type still grows. Each pass over such a loop takes longer than the one before."""
 UNROLLING = "!0"
 """The metadata of loops that may be unrolled. `program.py` defines it."""
 
@@ -291,9 +294,17 @@ class Flow(Code):
             if value == first:
                 continue
             joined = join(first.type, value.type, widens=key in entry)
+            if key in entry and _count_records(joined) > max(GROWN_RECORDS_MAX, _count_records(first.type)):
+                raise Unsettled("a tuple that grows in a loop")
             if key not in entry or joined != first.type:
                 carried[key] = join(carried.get(key, joined), joined)
                 self.is_stale = True
+
+
+def _count_records(of: Any) -> int:
+    if isinstance(of, Record):
+        return 1 + sum(map(_count_records, of.items))
+    return sum(map(_count_records, of.options)) if isinstance(of, Union) else 0
 
 
 def read_cut(integer: Value) -> str:

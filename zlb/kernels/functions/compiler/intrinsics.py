@@ -13,7 +13,7 @@ import math
 import operator
 from collections.abc import Callable
 from functools import partial
-from types import ModuleType, UnionType
+from types import ModuleType, SimpleNamespace, UnionType
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -86,8 +86,9 @@ def get_attribute(flow: Flow, name: str, owner: Value) -> Value:
             return lift(flow, vars(owner.type.object)[name])
         # Settings in a class or an object. A descriptor or a hook would run the user's code.
         found = inspect.getattr_static(owner.type.object, name, property())
-        is_hooked = inspect.isfunction(inspect.getattr_static(kind, "__getattribute__"))
-        if not hasattr(type(found), "__get__") and not is_hooked:
+        is_hooked = kind.__getattribute__ not in PLAIN_LOOKUPS
+        is_overruled = inspect.isdatadescriptor(inspect.getattr_static(kind, name, None))
+        if not hasattr(type(found), "__get__") and not is_hooked and not is_overruled:
             return lift(flow, found)
     return flow.give_up(f"the attribute `{name}` of a {kind.__name__}")
 
@@ -164,7 +165,7 @@ def _take_numpy_root(flow: Flow, number: Value, /) -> Value:
     if not numbers.is_number(number) or type(np.sqrt(number.type.kind(1))) is not np.float64:
         flow.give_up(f"np.sqrt() of a {number.type.kind.__name__}")
     if isinstance(number.type, Int):
-        integers.require(flow, number, 0, 2**64 - 1, "np.sqrt() of such an integer")
+        integers.require(flow, number, -(2**63), 2**64 - 1, "np.sqrt() of such an integer")
     return floats.take_root(flow, number, np.float64)
 
 
@@ -198,6 +199,7 @@ def _apply(action: Callable[..., Value], name: str, flow: Flow, a: Value, b: Val
     return action(flow, name, a, b)
 
 
+PLAIN_LOOKUPS = [kind.__getattribute__ for kind in (object, type, tuple, SimpleNamespace)]
 RANGE_FIELDS = ("start", "stop", "step")
 ARITHMETIC = (
     "add",
@@ -268,7 +270,7 @@ FUNCTIONS: dict[Any, Translation] = {
     library.as_sequence: sequences.open_sequence,
     library.call_c_log: partial(_call_c, "log"),
     library.count_trailing_zeros: integers.count_trailing_zeros,
-    library.drop_last: memory.drop_last,
+    library.delete_item: memory.delete_item,
     library.list_keys: constants.list_keys,
     library.list_values: constants.list_values,
     library.unsupported: _refuse,

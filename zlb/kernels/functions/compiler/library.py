@@ -34,8 +34,8 @@ def list_values(mapping: Any) -> Any:
     """Return the values of a global dict, in the order of its sorted keys."""
 
 
-def drop_last(items: Any) -> None:
-    """Shorten a list that is not empty."""
+def delete_item(items: Any, index: Any) -> None:
+    """Remove an item of a list. The index counts from the start, and is valid."""
 
 
 def allocate_items(items: Any, length: Any) -> None:
@@ -321,8 +321,13 @@ def pair_items(first: Any, second: Any, /) -> Any:
 
 
 def reverse_items(sequence: Any, /) -> Any:
+    """This is no generator, because `reversed` reads the length at once."""
     items = as_sequence(sequence)
-    for at in range(len(items) - 1, -1, -1):
+    return read_backwards(items, len(items))
+
+
+def read_backwards(items: Any, length: Any) -> Any:
+    for at in range(length - 1, -1, -1):
         yield items[at]
 
 
@@ -449,9 +454,8 @@ def extend(items: Any, more: Any, /) -> None:
 
 def pop(items: Any, index: Any = -1, /) -> Any:
     item = items[index]
-    for at in range(operator.index(index) % len(items) + 1, len(items)):
-        items[at - 1] = items[at]
-    drop_last(items)
+    place = operator.index(index)
+    delete_item(items, place + len(items) if place < 0 else place)
     return item
 
 

@@ -96,9 +96,19 @@ def allocate_items(flow: Flow, items: Value, length: Value, /) -> Value:
     return NONE
 
 
-def drop_last(flow: Flow, items: Value, /) -> Value:
-    """Shorten a list that is not empty."""
+def delete_item(flow: Flow, items: Value, index: Value, /) -> Value:
+    """Remove an item of a list. The index counts from the start, and is valid."""
+    at, size = flow.resize(index, WORD), _measure_item(items.type)
     shorter = flow.emit(f"sub i64 {measure_list(flow, items).parts[0]}, 1")
+    later = flow.emit(f"sub i64 {shorter}, {at}")
+
+    def close_gap() -> Value:
+        gap = _offset(flow, _load_items(flow, items), flow.emit(f"mul i64 {at}, {size}"))
+        source, moved = _offset(flow, gap, size), flow.emit(f"mul i64 {later}, {size}")
+        _call_for_bytes(flow, "llvm.memmove.p0.p0.i64", gap, ("ptr", source), moved)
+        return NONE
+
+    flow.choose(flow.emit(f"icmp ne i64 {later}, 0"), close_gap, lambda: NONE)
     flow.do(f"store i64 {shorter}, ptr {items.parts[0]}")
     return NONE
 

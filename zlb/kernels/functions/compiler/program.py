@@ -25,7 +25,7 @@ from zlb.kernels.functions.compiler.values import (
 )
 
 PASSES_MAX = 100
-"""Ordinary kernels need 3 to 20. The type of a tuple that is nested in a loop never stops growing."""
+"""Ordinary kernels need 3 to 20."""
 BLOCK = 256
 """The integers of a short kernel that are tested at once, so that LLVM can put them in vectors.
 

@@ -55,7 +55,8 @@ class Statements(Expressions):
             case ast.Continue():
                 flow.jump(scope.loops[-1].again)
             case ast.Return(result) if scope.end is not None:
-                flow.jump(scope.end, NONE if result is None else require_data(self.evaluate(result)))
+                value = NONE if result is None else self.evaluate(result)
+                flow.jump(scope.end, value if scope.is_library else require_data(value))
             case ast.Assert(condition):
                 if __debug__:
                     flow.give_up_if(flow.negate(self.test(condition)), "a failed assertion")

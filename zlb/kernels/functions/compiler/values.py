@@ -24,6 +24,10 @@ class Untranslatable(Exception):
     """Raised if no part of a kernel can be compiled. The text completes "zlb cannot compile …"."""
 
 
+class Unsettled(Untranslatable):
+    """Raised if a type grows without end. numba's inference would not end either."""
+
+
 class Value(NamedTuple):
     """One of the types below, and an LLVM register or literal for each entry of its layout."""
 
