@@ -31,6 +31,7 @@ Snakemake is checked when a workflow runs. All are under workflows/:
 These fail with the library's own error:
 
     joblib's AutoBatchingMixin        sizes batches                                   api/joblib_backend.py
+    llvmlite's ffi.lib._lock          stops a compiler's thread at exit               kernels/functions/background.py
     Snakemake's Conda.prefix_path     keeps a job from looking for conda              workflows/peer_hooks.py
 
 The rest could change silently, so tests use the real library. Unless named, they are in `test_private_interfaces.py`:

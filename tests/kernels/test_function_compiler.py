@@ -227,7 +227,7 @@ def test_a_variable_may_change_its_class():
 )
 def test_exceptions_and_special_cases_are_pythons(line, monkeypatch):
     monkeypatch.setattr(
-        "zlb.kernels.functions.search.is_hopeless", lambda *_: True
+        "zlb.kernels.functions.loop_choice.is_hopeless", lambda *_: True
     )  # numba would take seconds
     play(line, 9, "TABLE, KEYED = np.arange(1, 4), {1: 5, 4: 6}")
 
@@ -280,7 +280,7 @@ def test_generators_run_in_step_with_their_consumers():
 
 
 def test_a_generator_in_a_variable_is_consumed_once(monkeypatch):
-    monkeypatch.setattr("zlb.kernels.functions.search.is_hopeless", lambda *_: True)
+    monkeypatch.setattr("zlb.kernels.functions.loop_choice.is_hopeless", lambda *_: True)
     assert play("items = (k for k in range(n))\nreturn sum(items) + sum(items) + 1", 5)["left"] == 5
 
 
@@ -309,7 +309,7 @@ def test_decorators_closures_and_other_kernels_are_compiled():
 
 
 def test_a_mask_needs_no_wider_integers(monkeypatch):
-    monkeypatch.setattr("zlb.kernels.functions.search.REVIEW_NS", math.inf)
+    monkeypatch.setattr("zlb.kernels.functions.loop_choice.REVIEW_NS", math.inf)
     body = """
         state = n
         for step in range(n):
@@ -344,3 +344,39 @@ def test_tables_keep_their_layout():
     """
     sums = "int(SWAPPED[n]) + int(STRIDED[n % 2, n % 3][1]) + int(TRUTHS[n]) + WIDE[n % 3][n % 2] + sum(RAGGED[n % 3])"
     check_compiled(f"return ({sums}) % 2**61", 6, outside)
+
+
+def test_a_queue_moves_its_items():
+    body = """
+        queue, total = [(1, 2**70), (2, 3)], 0
+        for step in range(n):
+            queue.append((step, n))
+            total = total * 3 + queue.pop(0 if step % 3 else step % -2)[0]
+        return (total + sum(a * b for a, b in queue)) % 1009 + 1
+    """
+    check_compiled(body, 20)
+
+
+def test_reversed_reads_the_length_at_once():
+    body = "items = [1, n]\nreturn sum(reversed(items), items.append(50) or 1)"
+    check_compiled(body, 5)
+
+
+@pytest.mark.parametrize("owner", ["LOCAL", "Settings"])
+def test_attributes_that_a_hook_overrules_are_pythons(owner):
+    outside = """
+        import threading
+
+        class Local(threading.local):
+            step = 1
+
+        class Meta(type):
+            step = property(lambda cls: 2)
+
+        class Settings(metaclass=Meta):
+            step = 1
+
+        LOCAL = Local()
+        LOCAL.step = 2
+    """
+    play(f"return n + {owner}.step", 5, outside)

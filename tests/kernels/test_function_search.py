@@ -14,7 +14,9 @@ import numpy as np
 import pytest
 
 from tests.modes.kernels.player import count_python_calls, review_at_once
-from zlb.kernels.functions import native_loop, sources
+from tests.support.waiting import wait_until
+from zlb.kernels.function_kernel import prepare_promptly
+from zlb.kernels.functions import loop_choice, native_loop, sources
 
 pytestmark = pytest.mark.slow
 
@@ -213,7 +215,7 @@ def test_a_sweep_compiles_again_only_for_a_long_search(load, tmp_path, monkeypat
         expected = [n for n in range(30) if puzzle(n, key, scale)]
         assert count_python_calls(partial(list_hits, search, 30)) == (expected, 0)
     assert len(list((tmp_path / "cache").iterdir())) == 3
-    monkeypatch.setattr("zlb.kernels.functions.search.VARIABLES_NS", 0)
+    monkeypatch.setattr("zlb.kernels.functions.loop_choice.VARIABLES_NS", 0)
     assert list_hits(search, 30) == expected
     assert len(list((tmp_path / "cache").iterdir())) == 4
 
@@ -404,3 +406,92 @@ def test_numbas_differences_are_announced(load, dtype, said):
     search = puzzle.prepare({})
     assert (list_hits(search, 9), search.is_mostly_python) == ([3], False)
     assert [said in warning and "`np.sort`" in warning for warning in search.warnings] == [True]
+
+
+NEEDS_NUMBA = "np.sort(np.arange(2))[0]"
+
+
+@pytest.mark.parametrize(
+    "tests",
+    [
+        [
+            "str(n**0.5).endswith('.0')",
+            "f'{n / 4}'[-1] == '5'",
+            "str([n])[1] == '1'",
+            "repr(str(n)) == f\"'{n}'\"",
+        ],
+        ["''.join(map(str, [n / 2]))[-1] == '0'", "~(n > 9) == -2", "max(n + 2**60, 0.5) % 2 == 1"],
+        ["int(n * 1e18) % 7 == 3", "round(n / 200 + 2.575, 2) * 100 % 2 < 0.5", "SMALL[n % 2] * 3 < 100"],
+        ["list({n, 9, 1000, 3})[1] == 9", "{n, 9, 1000}.pop() == 9", "[k for k in {n, 1000, 17}][0] == 1000"],
+    ],
+)
+@pytest.mark.filterwarnings("ignore:overflow", "ignore:Bitwise inversion")
+def test_python_computes_what_numba_would_get_wrong(load, tests):
+    lines = "".join(f" if n % {len(tests)} == {at}: return {test}\n" for at, test in enumerate(tests))
+    head = f"SMALL = np.array([100, 20], np.uint8)\n@zlb.kernel\ndef puzzle(n: int):\n {NEEDS_NUMBA}\n"
+    puzzle = load(head + lines)
+    search = puzzle.prepare({})
+    assert "so numba compiles" in search.warnings[0]
+    assert list_hits(search, 200) == list(filter(puzzle, range(200)))
+
+
+def test_numba_keeps_what_it_gets_right(load):
+    puzzle = load(f"""
+        SMALL = np.array([100, 20], np.uint8)
+
+        @zlb.kernel
+        def puzzle(n: int):
+            total = {NEEDS_NUMBA} + sum([k for k in {{n, 9}}]) + int(SMALL[n % 2]) * 3 + int(SMALL[1] * 3) + ~n
+            return (total + len(f"{{n}}") + int(max(n, 0.5)) + int(round(n / 3, 1)) + isinstance(n, str)) % 3 == 0
+    """)
+    expected = list(filter(puzzle, range(50)))
+    assert count_python_calls(partial(list_hits, puzzle.prepare({}), 50)) == (expected, 0)
+
+
+@pytest.mark.parametrize("step", ["digits += (n % 10,)", "digits = (digits, n % 10)"])
+def test_a_tuple_that_grows_in_a_loop_is_left_to_python(load, step, monkeypatch):
+    monkeypatch.setattr(loop_choice, "is_hopeless", lambda *_: pytest.fail("numba would not end"))
+    puzzle = load(f"""
+        @zlb.kernel
+        def puzzle(n: int):
+            digits = ()
+            while n:
+                {step}
+                n //= 10
+            return 7 in digits
+    """)
+    search = puzzle.prepare({})
+    assert list_hits(search, 30) == list(filter(puzzle, range(30)))
+    assert "a tuple that grows in a loop" in search.warnings[0]
+
+
+def test_a_job_begins_in_python_while_its_kernel_compiles(load, monkeypatch):
+    may_compile, compile_now = threading.Event(), native_loop.NativeLoop.__init__
+    monkeypatch.setattr(loop_choice, "COMPILING_S", 0.01)
+    monkeypatch.setattr(
+        native_loop.NativeLoop, "__init__", lambda *given: may_compile.wait() and compile_now(*given) or None
+    )
+    search = prepare_promptly(load("@zlb.kernel()\ndef puzzle(n: int): return n % 7 == 3"), {})
+    assert count_python_calls(partial(list_hits, search, 11)) == ([3, 10], 11)
+    may_compile.set()
+    wait_until(lambda: count_python_calls(partial(list_hits, search, 11)) == ([3, 10], 0))
+    assert (search.warnings, search.is_mostly_python) == ((), False)
+
+
+def test_a_program_may_end_while_numba_compiles(load, tmp_path):
+    load(f"@zlb.kernel\ndef puzzle(n: int): return {NEEDS_NUMBA} == n")
+    program = (
+        "import mine, numba, threading; from zlb.kernels.functions import loop_choice\n"
+        "loop_choice.COMPILING_S, began = 0, threading.Event()\n"
+        "from llvmlite.binding import ffi; ffi.register_lock_callback(began.set, lambda: None)\n"
+        "mine.puzzle.prepare({}, is_prompt=True); began.wait()"
+    )
+    ended = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, check=False)
+    assert (ended.returncode, ended.stderr) == (0, b"")
+
+
+def test_numpys_root_of_a_negative_number_raises_if_the_program_wants_that(load):
+    puzzle = load("@zlb.kernel\ndef puzzle(n: int): return np.sqrt(n - 3) != np.sqrt(n - 3.0)")
+    assert count_python_calls(partial(list_hits, puzzle.prepare({}), 9)) == ([0, 1, 2], 0)
+    with np.errstate(invalid="raise"), pytest.raises(FloatingPointError):
+        list_hits(puzzle.prepare({}), 9)

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from zlb.kernels.failures import describe_failure, read_warnings
-from zlb.kernels.function_kernel import FunctionKernel
+from zlb.kernels.function_kernel import FunctionKernel, prepare_promptly
 from zlb.kernels.interface import Found, Kernel, Pattern
 from zlb.kernels.stop_flags import adapt_flag
 
@@ -80,7 +80,7 @@ class SentKernel:
 
                     receive_sources(self._sources)
                 kernel = pickle.loads(self._kernel) if isinstance(self._kernel, bytes) else self._kernel
-                _prepared[self.key] = kernel.prepare(self._params)
+                _prepared[self.key] = prepare_promptly(kernel, self._params)
             _prepared.move_to_end(self.key)
             if len(_prepared) > SEARCHES_MAX:
                 _prepared.popitem(last=False)

@@ -39,6 +39,7 @@ from zlb.drivers.system.green_threads import has_gevent_threads
 from zlb.drivers.system.priorities import lower_thread_priority
 from zlb.kernels import load_kernel
 from zlb.kernels.failures import describe_error, describe_failure, read_warnings
+from zlb.kernels.function_kernel import prepare_promptly
 from zlb.kernels.hashes.codegen import cpu_variants
 from zlb.kernels.interface import Found, Kernel, KernelError
 from zlb.kernels.stop_flags import adapt_flag
@@ -270,7 +271,7 @@ class Workers(RunExecutor):
             prepared = self._prepared.get((kernel, params))
             if prepared is None:
                 loaded = load_kernel(kernel) if self._kernel is None else self._kernel
-                prepared = loaded.prepare(values.unpack(params))
+                prepared = prepare_promptly(loaded, values.unpack(params))
                 if self._cheat is not None:
                     prepared = fault_injection.CheatingSearch(prepared, self._cheat, Random())
                 self._prepared[kernel, params] = prepared

@@ -12,10 +12,10 @@ from __future__ import annotations
 import inspect
 import math
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, overload
 
 from zlb.kernels.functions.user_function import INTEGERS_MAX, UserFunction
-from zlb.kernels.interface import KernelError
+from zlb.kernels.interface import Kernel, KernelError
 from zlb.kernels.python_turns import python_turn
 
 if TYPE_CHECKING:
@@ -83,10 +83,11 @@ class FunctionKernel(UserFunction):
 
         return check
 
-    def prepare(self, params: Mapping[str, object]) -> FunctionSearch:
+    def prepare(self, params: Mapping[str, object], *, is_prompt: bool = False) -> FunctionSearch:
+        """Wait for the compiler, however long it takes, unless `is_prompt`."""
         from zlb.kernels.functions.search import FunctionSearch
 
-        return FunctionSearch(self, self.read(params))
+        return FunctionSearch(self, self.read(params), is_prompt)
 
     def find_words(self, params: Mapping[str, object], words: Sequence[bytes]) -> list[tuple[int, bytes]]:
         if not self._takes_words:
@@ -136,13 +137,24 @@ class FunctionKernel(UserFunction):
         return KINDS_BESIDE_WORDS if self._takes_words else KINDS
 
 
-def kernel(function: Callable[..., int]) -> FunctionKernel:
+@overload
+def kernel(function: Callable[..., int]) -> FunctionKernel: ...
+@overload
+def kernel() -> Callable[[Callable[..., int]], FunctionKernel]: ...
+def kernel(function: Callable[..., int] | None = None) -> Any:
     """Make a search kernel of a function of one integer, as a decorator (docs/guides/writing-kernels.md).
 
     `zlb.Grid().search(f, range(10**6), …)` runs it wherever your functions run. Peers can also have it installed, with
     an entry point: `zlb.kernels: NAME = MODULE:NAME`. Raise `TypeError` if a parameter has no type.
     """
-    return FunctionKernel(function)
+    return FunctionKernel if function is None else FunctionKernel(function)
+
+
+def prepare_promptly(chosen: Kernel, params: Mapping[str, object]) -> Any:
+    """Prepare any kernel for a job. If a user's function compiles for long, the search begins in Python."""
+    if type(chosen) is FunctionKernel:
+        return chosen.prepare(params, is_prompt=True)
+    return chosen.prepare(params)
 
 
 def _name_type(parameter: inspect.Parameter) -> str:

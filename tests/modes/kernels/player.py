@@ -10,6 +10,7 @@ import sys
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -93,11 +94,12 @@ def play(drawn: DrawnKernel) -> dict:
 
 def review_at_once(patch: Callable = setattr) -> None:
     """Make searches compile again after the first integer that Python computes, however fast that is."""
-    with suppress(ImportError):  # an earlier release
-        from zlb.kernels.functions import search
-
-        patch(search, "REVIEW_NS", 0)
-        patch(search, "PYTHON_SHARE_MAX", 0)
+    for name in "search", "loop_choice":  # the first in 0.12.0
+        with suppress(ImportError):  # an earlier release
+            module = import_module(f"zlb.kernels.functions.{name}")
+            if hasattr(module, "REVIEW_NS"):
+                patch(module, "REVIEW_NS", 0)
+                patch(module, "PYTHON_SHARE_MAX", 0)
 
 
 def main() -> None:

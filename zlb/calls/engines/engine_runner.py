@@ -444,9 +444,10 @@ def search_slice(
 @lru_cache(KERNELS_MAX)
 def _prepare(kernel: str, params: bytes) -> Any:
     from zlb.kernels import load_kernel
+    from zlb.kernels.function_kernel import prepare_promptly
     from zlb.wire import values
 
-    return load_kernel(kernel).prepare(values.unpack(params))
+    return prepare_promptly(load_kernel(kernel), values.unpack(params))
 
 
 def call_all(

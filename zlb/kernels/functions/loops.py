@@ -37,3 +37,17 @@ class Loop(Protocol):
     reasons: Sequence[Reason]
 
     def open(self, stop_flag: Any) -> Runner: ...
+
+
+class PythonLoop:
+    """Leaves every integer to Python; implements `Loop`."""
+
+    def __init__(self, reason: Reason) -> None:
+        self.reasons: Sequence[Reason] = [reason]
+
+    def open(self, stop_flag: Any) -> Runner:
+        def run(start: int, stop: int, hits_max: int, records_max: int) -> Batch:
+            end = min(stop, start + records_max)
+            return Batch(end, range(start, end), [-1])
+
+        return run
