@@ -30,7 +30,7 @@ FILES_MAX = 1000
 
 @dataclass(frozen=True)
 class FunctionSpec:
-    """A module in LLVM's language; implements `compile_cache.Spec`."""
+    """A module in LLVM IR; implements `compile_cache.Spec`."""
 
     digest: str
     text: str = field(repr=False, compare=False)

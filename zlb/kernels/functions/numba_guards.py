@@ -128,7 +128,11 @@ def round_to_digits(a: Any, digits: Any) -> Any:
 
 
 def _is_narrow(a: Any) -> bool:
-    return isinstance(a, types.Integer) and a.bitwidth < 64
+    return (
+        isinstance(a, types.Integer)
+        and a not in (types.int64, types.uint64)
+        and not isinstance(a, types.Literal)
+    )
 
 
 def widen(a: Any) -> Any:

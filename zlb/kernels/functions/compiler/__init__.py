@@ -1,4 +1,4 @@
-"""Translates a Python function of one integer to LLVM's language, so that it gives Python's result or none.
+"""Translates a Python function of one integer to LLVM IR, so that it gives Python's result or none.
 
 A compiler with machine integers, such as numba, wraps where Python would grow. Checking each operation for overflow is
 exact, but fails on hashes and random generators, which overflow on purpose and then mask. Big integers everywhere are
@@ -14,7 +14,7 @@ operations that overflowed.
 From the bottom up:
 
     values.py        the types that are inferred, and how two of them join
-    code.py          LLVM's blocks and instructions as text; giving up
+    code.py          basic blocks and instructions as text; giving up
     flow.py          branches and loops, which join the variables' types
     integers.py      Python's integers; division.py divides them
     floats.py        floats, and the C library's functions for them

@@ -82,7 +82,7 @@ class Calls:
             body = self._bodies.read(callee.type.definition)
             values = self._bind(text, body, None, arguments, keywords)
             return self._enter(text, body, outer.function, outer, values)
-        function = callee.type.object if isinstance(callee.type, Known) else None
+        function = callee.constant if isinstance(callee.type, Known) else None
         translation = intrinsics.find_function(function)
         if translation is None:
             function = function.function if isinstance(function, UserFunction) else function

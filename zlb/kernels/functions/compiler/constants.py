@@ -98,7 +98,7 @@ def describe_item(kind: type) -> Int | Float:
 
 
 def _sort_entries(flow: Flow, keyed: Value) -> tuple[list[int], list[Any]]:
-    entries = _convert_once(flow, keyed.type.object, _split_entries)
+    entries = _convert_once(flow, keyed.constant, _split_entries)
     if entries is None:
         flow.give_up(f"a {keyed.type.kind.__name__} whose keys are not all integers")
     return entries

@@ -103,7 +103,7 @@ def _divide(flow: Flow, a: Value, b: Value) -> Value:
     flow.give_up_if(compare(flow, "eq", b, ZERO), "a division by zero")
 
     def by_negative() -> Value:
-        size = integers.find_magnitude(flow, assume(flow, b, b.type.lo, -1))
+        size = integers.find_magnitude(flow, assume(flow, b, b.bounds.lo, -1))
         quotient, remainder = split_record(_divide_by_positive(flow, demand(flow, negate(flow, a)), size))
         return make_record([quotient, negate(flow, remainder)])
 
@@ -111,26 +111,26 @@ def _divide(flow: Flow, a: Value, b: Value) -> Value:
 
 
 def _divide_by_positive(flow: Flow, a: Value, b: Value) -> Value:
-    b = assume(flow, b, 1, max(1, b.type.hi))
-    width = max(a.type.width, b.type.width)
+    b = assume(flow, b, 1, max(1, b.bounds.hi))
+    width = max(a.bounds.width, b.bounds.width)
     kind = f"i{width}"
     dividend, divisor = flow.resize(a, width), flow.resize(b, width)
     sign = "0"
-    if a.type.lo < 0:  # for a negative a, a // b == ~(~a // b) and a % b == b + ~(~a % b)
+    if a.bounds.lo < 0:  # for a negative a, a // b == ~(~a // b) and a % b == b + ~(~a % b)
         sign = flow.emit(f"ashr {kind} {dividend}, {width - 1}")
         dividend = flow.emit(f"xor {kind} {dividend}, {sign}")
     if width == WORD:
         quotient, remainder = (flow.emit(f"{name} i64 {dividend}, {divisor}") for name in ("udiv", "urem"))
-    elif b.type.width == WORD:
+    elif b.bounds.width == WORD:
         quotient, remainder = _divide_by_word(flow, dividend, width, b.parts[0])
     else:
-        quotient, remainder = _divide_by_words(flow, dividend, width, b.parts[0], b.type.width)
-    if a.type.lo < 0:
+        quotient, remainder = _divide_by_words(flow, dividend, width, b.parts[0], b.bounds.width)
+    if a.bounds.lo < 0:
         quotient = flow.emit(f"xor {kind} {quotient}, {sign}")
         flipped = flow.emit(f"xor {kind} {remainder}, {sign}")
         remainder = flow.emit(f"add {kind} {flipped}, {flow.emit(f'and {kind} {divisor}, {sign}')}")
-    corners = [one // two for one in (a.type.lo, a.type.hi) for two in (b.type.lo, b.type.hi)]
-    top = b.type.hi - 1 if a.type.lo < 0 else min(b.type.hi - 1, a.type.hi)
+    corners = [one // two for one in (a.bounds.lo, a.bounds.hi) for two in (b.bounds.lo, b.bounds.hi)]
+    top = b.bounds.hi - 1 if a.bounds.lo < 0 else min(b.bounds.hi - 1, a.bounds.hi)
     halves = (quotient, Int(min(corners), max(corners))), (remainder, Int(0, top))
     return make_record([narrow_bits(flow, bits, width, result) for bits, result in halves])
 

@@ -302,7 +302,7 @@ class Expressions:
         def append(item: Value) -> None:
             memory.append(self.flow, items, item)
 
-        generator.type.produce(append)
+        generator.expect(Generator).produce(append)
         return items
 
 

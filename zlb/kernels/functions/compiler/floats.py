@@ -58,9 +58,9 @@ def to_double(flow: Flow, number: Value) -> str:
     number = integers.demand(flow, number)
     if (constant := read_constant(number)) is not None and abs(constant) <= sys.float_info.max:
         return make_float(float(constant)).parts[0]
-    if number.type.width == WORD:
+    if number.bounds.width == WORD:
         return flow.emit(
-            f"{'uitofp' if number.type.hi > WORD_MAX else 'sitofp'} i64 {number.parts[0]} to double"
+            f"{'uitofp' if number.bounds.hi > WORD_MAX else 'sitofp'} i64 {number.parts[0]} to double"
         )
     limit = 2**integers.WIDTH_MAX
     return _round_words(
@@ -152,7 +152,7 @@ def raise_to(flow: Flow, base: Value, exponent: Value, kind: type) -> Value:
     return flow.choose(is_usual, lambda: Value(Float(kind), (result,)), by_pow)
 
 
-def take_rest(flow: Flow, a: Value, b: Value) -> Value:
+def fmod(flow: Flow, a: Value, b: Value) -> Value:
     """Return `math.fmod(a, b)`. With the right quotient, a fused multiply-add is exact, and ten times as fast."""
     by_fmod = partial(call_c, flow, "fmod", a, b)
     if not _has_fma():
@@ -202,7 +202,7 @@ def _find_c_function(name: str) -> object | None:
 def _round_words(flow: Flow, number: Value) -> str:
     """Convert the leading word, whose last bit says whether any later one is set, and scale it."""
     size = integers.find_magnitude(flow, number)
-    width = number.type.width
+    width = number.bounds.width
     kind, bits = f"i{width}", flow.resize(size, width)
     zeros = flow.emit(f"trunc {kind} {integers.count_leading_zeros(flow, bits, width)} to i64")
     shift = flow.call("llvm.umin.i64", "i64", ("i64", zeros), ("i64", str(width - WORD)))

@@ -21,6 +21,7 @@ from zlb.kernels.functions.compiler.values import (
     List,
     Record,
     Site,
+    Type,
     Union,
     Unsettled,
     Value,
@@ -45,7 +46,7 @@ class Findings:
 
     widths: Mapping[Site, int]
     """The bits of the operations that get more than a word. They are given, and do not change."""
-    carried: dict[Site, dict[Variable, Any]] = field(default_factory=dict)
+    carried: dict[Site, dict[Variable, Type]] = field(default_factory=dict)
     """For each loop, the types of the variables that it changes."""
     used_widths: dict[Site, int] = field(default_factory=dict)
     """The bits of each operation that may overflow."""
@@ -233,7 +234,7 @@ class Flow(Code):
         head.lines[:0] = [f"{register} = phi {sources}" for register, sources in phis.items()]
         raise PathEnded
 
-    def convert(self, value: Value, target: Any) -> Value:
+    def convert(self, value: Value, target: Type) -> Value:
         """Return a value in a type that is a join of its own."""
         if value.type == target:
             return value
@@ -249,17 +250,18 @@ class Flow(Code):
 
     def resize(self, integer: Value, width: int) -> str:
         """Return the low bits of an integer, in a register of that width."""
-        own, bits = integer.type.width, integer.parts[0]
+        own, bits = integer.bounds.width, integer.parts[0]
         if own == width:
             return bits
         if own > width:
             return self.emit(f"trunc i{own} {bits} to i{width}")
-        return self.emit(f"{'sext' if integer.type.lo < 0 else 'zext'} i{own} {bits} to i{width}")
+        return self.emit(f"{'sext' if integer.bounds.lo < 0 else 'zext'} i{own} {bits} to i{width}")
 
     def _convert_to_union(self, value: Value, target: Union) -> Value:
         is_union = isinstance(value.type, Union)
-        options = split_parts(list_options(value.type), value.parts[is_union:])
-        given = {option.type.family: (at, option) for at, option in enumerate(options)}
+        types = list_options(value.type)
+        options = split_parts(types, value.parts[is_union:])
+        given = {kind.family: (at, options[at]) for at, kind in enumerate(types)}
         tag, parts = "", []
         for number, wanted in enumerate(target.options):
             if wanted.family not in given:
@@ -286,7 +288,7 @@ class Flow(Code):
         )
 
     def _check_carried(
-        self, carried: dict[Variable, Any], at_head: dict[Variable, Value], entry: dict[Variable, Value]
+        self, carried: dict[Variable, Type], at_head: dict[Variable, Value], entry: dict[Variable, Value]
     ) -> None:
         """Compare the variables at the end of a loop's body with what its head has assumed."""
         for key, value in self.variables.items():
@@ -301,7 +303,7 @@ class Flow(Code):
                 self.is_stale = True
 
 
-def _count_records(of: Any) -> int:
+def _count_records(of: Type) -> int:
     if isinstance(of, Record):
         return 1 + sum(map(_count_records, of.items))
     return sum(map(_count_records, of.options)) if isinstance(of, Union) else 0
@@ -309,4 +311,4 @@ def _count_records(of: Any) -> int:
 
 def read_cut(integer: Value) -> str:
     """Return the condition that an integer is cut."""
-    return integer.parts[1] if integer.type.origins else FALSE
+    return integer.parts[1] if integer.bounds.origins else FALSE

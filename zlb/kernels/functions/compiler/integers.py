@@ -25,19 +25,19 @@ ZERO, ONE = make_int(0), make_int(1)
 
 def demand(flow: Flow, integer: Value) -> Value:
     """Give up if an integer is cut. Variables that hold it need no further check."""
-    if not integer.type.origins:
+    if not integer.bounds.origins:
         return integer
-    what = f"integers of more than {integer.type.valid} bits"
-    flow.give_up_if(read_cut(integer), what, Cause.OVERFLOW, integer.type.origins)
-    whole = Value(replace(integer.type, origins=frozenset(), valid=0), integer.parts[:1])
+    what = f"integers of more than {integer.bounds.valid} bits"
+    flow.give_up_if(read_cut(integer), what, Cause.OVERFLOW, integer.bounds.origins)
+    whole = Value(replace(integer.bounds, origins=frozenset(), valid=0), integer.parts[:1])
     flow.variables.update({key: whole for key, value in flow.variables.items() if value == integer})
     return whole
 
 
 def assume(flow: Flow, integer: Value, lo: int, hi: int, kind: type = int) -> Value:
     """Return an integer that is not cut, and known to lie in [lo, hi], with that narrower type."""
-    lo = max(lo, min(hi, integer.type.lo))
-    narrow = Int(lo, max(lo, min(hi, integer.type.hi)), kind)
+    lo = max(lo, min(hi, integer.bounds.lo))
+    narrow = Int(lo, max(lo, min(hi, integer.bounds.hi)), kind)
     return Value(narrow, (flow.resize(integer, narrow.width),))
 
 
@@ -57,7 +57,7 @@ def make_bool(flow: Flow, condition: str, kind: type = bool) -> Value:
 def compare(flow: Flow, name: str, a: Value, b: Value) -> str:
     """Return the condition `a < b` or the like. `name` is that of a function in `operator`."""
     a, b = demand(flow, a), demand(flow, b)
-    x, y = a.type, b.type
+    x, y = a.bounds, b.bounds
     outcomes = {getattr(operator, name)(one, two) for one in (x.lo, x.hi) for two in (y.lo, y.hi)}
     are_apart = x.hi < y.lo or y.hi < x.lo or x.lo == x.hi == y.lo == y.hi
     if len(outcomes) == 1 and (are_apart or name not in ("eq", "ne")):
@@ -71,7 +71,7 @@ def compare(flow: Flow, name: str, a: Value, b: Value) -> str:
 
 def compute(flow: Flow, name: str, a: Value, b: Value) -> Value:
     """Return the result of "add", "sub" or "mul"."""
-    x, y = a.type, b.type
+    x, y = a.bounds, b.bounds
     corners = [getattr(operator, name)(one, two) for one in (x.lo, x.hi) for two in (y.lo, y.hi)]
     lo, hi = min(corners), max(corners)
     width, least, most = _choose_range(flow, lo >= 0, a, b)
@@ -96,12 +96,12 @@ def combine_bits(flow: Flow, name: str, a: Value, b: Value) -> Value:
     """Return the result of "and", "or" or "xor"."""
     if name == "and":
         for value, mask in ((a, b), (b, a)):
-            is_mask = mask.type.lo >= 0 and not mask.type.origins
-            if is_mask and value.type.origins and mask.type.hi.bit_length() <= value.type.valid:
-                return _compute_modulo(flow, name, Int(0, mask.type.hi), _ignore_cut(value), mask)
-        if tops := [one.type.hi for one in (a, b) if one.type.lo >= 0]:
+            is_mask = mask.bounds.lo >= 0 and not mask.bounds.origins
+            if is_mask and value.bounds.origins and mask.bounds.hi.bit_length() <= value.bounds.valid:
+                return _compute_modulo(flow, name, Int(0, mask.bounds.hi), _ignore_cut(value), mask)
+        if tops := [one.bounds.hi for one in (a, b) if one.bounds.lo >= 0]:
             return _compute_modulo(flow, name, Int(0, min(tops)), a, b)
-    lo, hi = min(a.type.lo, b.type.lo), max(a.type.hi, b.type.hi)
+    lo, hi = min(a.bounds.lo, b.bounds.lo), max(a.bounds.hi, b.bounds.hi)
     bits = count_bits(lo, hi)
     result = Int(0, 2**bits - 1) if lo >= 0 else Int(-(2 ** (bits - 1)), 2 ** (bits - 1) - 1)
     return _compute_modulo(flow, name, result, a, b)
@@ -109,8 +109,8 @@ def combine_bits(flow: Flow, name: str, a: Value, b: Value) -> Value:
 
 def shift_left(flow: Flow, a: Value, count: Value) -> Value:
     count = _read_count(flow, count)
-    counts = [min(bound, WIDTH_MAX + 1) for bound in (count.type.lo, count.type.hi)]
-    corners = [bound << one for bound in (a.type.lo, a.type.hi) for one in counts]
+    counts = [min(bound, WIDTH_MAX + 1) for bound in (count.bounds.lo, count.bounds.hi)]
+    corners = [bound << one for bound in (a.bounds.lo, a.bounds.hi) for one in counts]
     lo, hi = min(corners), max(corners)
     width, least, most = _choose_range(flow, lo >= 0, a)
     fits = least <= lo and hi <= most
@@ -129,45 +129,47 @@ def shift_left(flow: Flow, a: Value, count: Value) -> Value:
 
 def shift_right(flow: Flow, a: Value, count: Value) -> Value:
     a, count = demand(flow, a), _read_count(flow, count)
-    kind = f"i{a.type.width}"
-    is_far, near = _limit_count(flow, count, a.type.width)
-    if a.type.lo < 0:
+    kind = f"i{a.bounds.width}"
+    is_far, near = _limit_count(flow, count, a.bounds.width)
+    if a.bounds.lo < 0:
         shifted = flow.emit(f"ashr {kind} {a.parts[0]}, {near}")
     else:
         shifted = flow.select(is_far, kind, "0", flow.emit(f"lshr {kind} {a.parts[0]}, {near}"))
-    corners = [bound >> one for bound in (a.type.lo, a.type.hi) for one in (count.type.lo, count.type.hi)]
-    return narrow_bits(flow, shifted, a.type.width, Int(min(corners), max(corners)))
+    corners = [
+        bound >> one for bound in (a.bounds.lo, a.bounds.hi) for one in (count.bounds.lo, count.bounds.hi)
+    ]
+    return narrow_bits(flow, shifted, a.bounds.width, Int(min(corners), max(corners)))
 
 
 def find_magnitude(flow: Flow, a: Value) -> Value:
     """Return `abs(a)`, which never needs more bits than `a`, as it has no sign."""
     a = demand(flow, a)
-    if a.type.lo >= 0:
-        return Value(Int(a.type.lo, a.type.hi), a.parts)
-    kind = f"i{a.type.width}"
+    if a.bounds.lo >= 0:
+        return Value(Int(a.bounds.lo, a.bounds.hi), a.parts)
+    kind = f"i{a.bounds.width}"
     bits = flow.call(f"llvm.abs.{kind}", kind, (kind, a.parts[0]), ("i1", FALSE))
-    return narrow_bits(flow, bits, a.type.width, Int(0, max(-a.type.lo, a.type.hi)))
+    return narrow_bits(flow, bits, a.bounds.width, Int(0, max(-a.bounds.lo, a.bounds.hi)))
 
 
 def count_ones(flow: Flow, a: Value, /) -> Value:
     size = find_magnitude(flow, a)
-    width = size.type.width
+    width = size.bounds.width
     ones = flow.call(f"llvm.ctpop.i{width}", f"i{width}", (f"i{width}", size.parts[0]))
-    return narrow_bits(flow, ones, width, Int(0, size.type.hi.bit_length()))
+    return narrow_bits(flow, ones, width, Int(0, size.bounds.hi.bit_length()))
 
 
 def measure_length(flow: Flow, a: Value, /) -> Value:
     size = find_magnitude(flow, a)
-    width = size.type.width
+    width = size.bounds.width
     length = flow.emit(f"sub i{width} {width}, {count_leading_zeros(flow, size.parts[0], width)}")
-    return narrow_bits(flow, length, width, Int(size.type.lo.bit_length(), size.type.hi.bit_length()))
+    return narrow_bits(flow, length, width, Int(size.bounds.lo.bit_length(), size.bounds.hi.bit_length()))
 
 
 def count_trailing_zeros(flow: Flow, a: Value, /) -> Value:
     a = demand(flow, a)
-    kind = f"i{a.type.width}"
+    kind = f"i{a.bounds.width}"
     zeros = flow.call(f"llvm.cttz.{kind}", kind, (kind, a.parts[0]), ("i1", TRUE))
-    return narrow_bits(flow, zeros, a.type.width, Int(0, a.type.width - 1))
+    return narrow_bits(flow, zeros, a.bounds.width, Int(0, a.bounds.width - 1))
 
 
 def count_leading_zeros(flow: Flow, bits: str, width: int) -> str:
@@ -177,8 +179,8 @@ def count_leading_zeros(flow: Flow, bits: str, width: int) -> str:
 def wrap(flow: Flow, a: Value, kind: type) -> Value:
     """Return the low bits of an integer as one of NumPy's. Even a cut integer has a whole word of them."""
     lo, hi = find_limits(kind)
-    if not a.type.origins and lo <= a.type.lo and a.type.hi <= hi:
-        return Value(Int(a.type.lo, a.type.hi, kind), a.parts)
+    if not a.bounds.origins and lo <= a.bounds.lo and a.bounds.hi <= hi:
+        return Value(Int(a.bounds.lo, a.bounds.hi, kind), a.parts)
     size, bits = count_bits(lo, hi), flow.resize(a, WORD)
     if size < WORD:
         low = flow.emit(f"trunc i64 {bits} to i{size}")
@@ -199,9 +201,9 @@ def _choose_range(flow: Flow, is_natural: bool, *operands: Value) -> tuple[int, 
     It is signed unless there is evidence for large numbers, as a variable of both sorts would need another word.
     """
     own = flow.findings.widths.get(flow.site, WORD)
-    width = min(WIDTH_MAX, max(own, *(one.type.width for one in operands)))
-    has_top_bit = any(one.type.hi.bit_length() >= width for one in operands)
-    if is_natural and all(one.type.lo >= 0 for one in operands) and (has_top_bit or width == own > WORD):
+    width = min(WIDTH_MAX, max(own, *(one.bounds.width for one in operands)))
+    has_top_bit = any(one.bounds.hi.bit_length() >= width for one in operands)
+    if is_natural and all(one.bounds.lo >= 0 for one in operands) and (has_top_bit or width == own > WORD):
         return width, 0, 2**width - 1
     return width, -(2 ** (width - 1)), 2 ** (width - 1) - 1
 
@@ -216,7 +218,7 @@ def _compute_modulo(flow: Flow, name: str, result: Int, a: Value, b: Value) -> V
 def _solve(name: str, a: Value, b: Value, least: int, most: int) -> tuple[Value, int, int]:
     """Return the operand that is no constant, and the interval of it for which the result lies in [least, most]."""
     is_first = read_constant(b) is not None
-    variable, constant = (_ignore_cut(a), b.type.lo) if is_first else (_ignore_cut(b), a.type.lo)
+    variable, constant = (_ignore_cut(a), b.bounds.lo) if is_first else (_ignore_cut(b), a.bounds.lo)
     if name == "add":
         return variable, least - constant, most - constant
     if name == "sub" and is_first:
@@ -247,7 +249,7 @@ def _compute_checked(flow: Flow, name: str, width: int, is_signed: bool, a: str,
 
 def _finish(flow: Flow, result: Int, bits: str, operands: list[Value], overflow: str = FALSE) -> Value:
     """Return a result that is cut if it has overflowed, or if an operand was cut."""
-    cut_types = [one.type for one in operands if one.type.origins]
+    cut_types = [one.bounds for one in operands if one.bounds.origins]
     origins = frozenset().union(*(one.origins for one in cut_types))
     if overflow != FALSE:
         origins |= {flow.site}
@@ -261,7 +263,7 @@ def _finish(flow: Flow, result: Int, bits: str, operands: list[Value], overflow:
 
 
 def _ignore_cut(integer: Value) -> Value:
-    return Value(Int(integer.type.lo, integer.type.hi), integer.parts[:1])
+    return Value(Int(integer.bounds.lo, integer.bounds.hi), integer.parts[:1])
 
 
 def _is_outside(flow: Flow, integer: Value, lo: int, hi: int) -> str:

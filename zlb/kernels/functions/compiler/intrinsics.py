@@ -14,7 +14,7 @@ import operator
 from collections.abc import Callable
 from functools import partial
 from types import ModuleType, SimpleNamespace, UnionType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 
@@ -39,6 +39,7 @@ from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.integers import ONE, ZERO
 from zlb.kernels.functions.compiler.values import (
     WORD_MAX,
+    Array,
     Int,
     Known,
     List,
@@ -77,16 +78,16 @@ def get_attribute(flow: Flow, name: str, owner: Value) -> Value:
         return split_record(sequences.open_sequence(flow, owner))[RANGE_FIELDS.index(name)]
     if kind is np.ndarray and name in ("shape", "size", "ndim"):
         array = sequences.open_sequence(flow, owner)
-        shape = split_parts(array.type.shape, array.parts[1:])
+        shape = split_parts(array.expect(Array).shape, array.parts[1:])
         if name == "size":
             return functools.reduce(partial(integers.compute, flow, "mul"), shape)
         return make_record(shape) if name == "shape" else make_int(len(shape))
     if isinstance(owner.type, Known):
-        if isinstance(owner.type.object, ModuleType) and name in vars(owner.type.object):
-            return lift(flow, vars(owner.type.object)[name])
+        if isinstance(owner.constant, ModuleType) and name in vars(owner.constant):
+            return lift(flow, vars(owner.constant)[name])
         # Settings in a class or an object. A descriptor or a hook would run the user's code.
-        found = inspect.getattr_static(owner.type.object, name, property())
-        is_hooked = kind.__getattribute__ not in PLAIN_LOOKUPS
+        found = inspect.getattr_static(owner.constant, name, property())
+        is_hooked = inspect.getattr_static(kind, "__getattribute__") not in PLAIN_LOOKUPS
         is_overruled = inspect.isdatadescriptor(inspect.getattr_static(kind, name, None))
         if not hasattr(type(found), "__get__") and not is_hooked and not is_overruled:
             return lift(flow, found)
@@ -94,8 +95,8 @@ def get_attribute(flow: Flow, name: str, owner: Value) -> Value:
 
 
 def _convert(kind: type, flow: Flow, number: Value = ZERO, /) -> Value:
-    if kind is float and number.type.kind is str and number.type.object in ("inf", "-inf"):
-        return lift(flow, float(number.type.object))
+    if kind is float and number.type.kind is str and number.constant in ("inf", "-inf"):
+        return lift(flow, float(number.constant))
     return numbers.convert(flow, kind, number)
 
 
@@ -105,7 +106,7 @@ def _test(flow: Flow, value: Value = ZERO, /) -> Value:
 
 def _measure(flow: Flow, value: Value, /) -> Value:
     if isinstance(value.type, Known) and value.type.kind in (str, *KEYED_KINDS):
-        return make_int(len(value.type.object))
+        return make_int(len(value.constant))
     return integers.require(flow, sequences.measure(flow, value), 0, WORD_MAX, "such a long range")
 
 
@@ -130,13 +131,13 @@ def _is_instance(flow: Flow, value: Value, classes: Value, /) -> Value:
     listed = split_record(classes) if isinstance(classes.type, Record) else [classes]
     if not all(one.type.kind in (type, UnionType) for one in listed) or value.type.kind is object:
         flow.give_up("this use of isinstance()")
-    return make_int(issubclass(value.type.kind, tuple(one.type.object for one in listed)), bool)
+    return make_int(issubclass(value.type.kind, tuple(one.constant for one in listed)), bool)
 
 
 def _find_code_point(flow: Flow, letter: Value, /) -> Value:
-    if letter.type.kind is not str or len(letter.type.object) != 1:
+    if letter.type.kind is not str or len(letter.constant) != 1:
         flow.give_up("ord() of anything but a constant")
-    return make_int(ord(letter.type.object))
+    return make_int(ord(letter.constant))
 
 
 def _require_number(flow: Flow, value: Value) -> Value:
@@ -149,8 +150,8 @@ def _call_c(name: str, flow: Flow, number: Value, /) -> Value:
     return floats.call_c(flow, name, _require_number(flow, number))
 
 
-def _take_rest(flow: Flow, a: Value, b: Value, /) -> Value:
-    return floats.take_rest(flow, _require_number(flow, a), _require_number(flow, b))
+def _fmod(flow: Flow, a: Value, b: Value, /) -> Value:
+    return floats.fmod(flow, _require_number(flow, a), _require_number(flow, b))
 
 
 def _raise_float(flow: Flow, a: Value, b: Value, /) -> Value:
@@ -162,7 +163,7 @@ def _take_root(flow: Flow, number: Value, /) -> Value:
 
 
 def _take_numpy_root(flow: Flow, number: Value, /) -> Value:
-    if not numbers.is_number(number) or type(np.sqrt(number.type.kind(1))) is not np.float64:
+    if not numbers.is_number(number) or type(np.sqrt(cast(Any, number.type.kind)(1))) is not np.float64:
         flow.give_up(f"np.sqrt() of a {number.type.kind.__name__}")
     if isinstance(number.type, Int):
         integers.require(flow, number, -(2**63), 2**64 - 1, "np.sqrt() of such an integer")
@@ -170,7 +171,7 @@ def _take_numpy_root(flow: Flow, number: Value, /) -> Value:
 
 
 def _make_zeros(flow: Flow, shape: Value, dtype: Value = DEFAULT_DTYPE) -> Value:
-    named = dtype.type.object if isinstance(dtype.type, Known) else None
+    named = dtype.constant if isinstance(dtype.type, Known) else None
     is_plain = (
         named in ("bool", "int64", "uint8") if isinstance(named, str) else isinstance(named, type | np.dtype)
     )
@@ -178,7 +179,7 @@ def _make_zeros(flow: Flow, shape: Value, dtype: Value = DEFAULT_DTYPE) -> Value
     if kind not in INTEGER_KINDS | FLOAT_KINDS or not np.dtype(named).isnative:
         flow.give_up("an array of this dtype")
     if isinstance(shape.type, Known) and shape.type.kind is tuple:
-        shape = make_record([lift(flow, size) for size in shape.type.object])
+        shape = make_record([lift(flow, size) for size in shape.constant])
     sizes = split_record(shape) if isinstance(shape.type, Record) and shape.type.kind is tuple else [shape]
     if not sizes or any(size.type.kind is bool for size in sizes):
         flow.give_up("an array of this shape")
@@ -188,7 +189,7 @@ def _make_zeros(flow: Flow, shape: Value, dtype: Value = DEFAULT_DTYPE) -> Value
 
 
 def _refuse(flow: Flow, what: Value, /) -> Value:
-    flow.give_up(what.type.object)
+    flow.give_up(what.constant)
 
 
 def _apply_unary(name: str, flow: Flow, a: Value, /) -> Value:
@@ -224,7 +225,7 @@ FUNCTIONS: dict[Any, Translation] = {
     all: library.are_all_true,
     any: library.is_any_true,
     bool: _test,
-    divmod: library.divide_with_rest,
+    divmod: library.divide_with_remainder,
     enumerate: library.count_items,
     filter: library.filter_items,
     isinstance: _is_instance,
@@ -246,14 +247,14 @@ FUNCTIONS: dict[Any, Translation] = {
     functools.reduce: library.fold,
     itertools.count: library.count_from,
     math.ceil: library.round_up,
-    math.comb: library.count_choices,
+    math.comb: library.comb,
     math.fabs: library.take_magnitude,
-    math.factorial: library.find_factorial,
+    math.factorial: library.factorial,
     math.floor: library.round_down,
-    math.fmod: _take_rest,
-    math.gcd: library.find_divisor,
-    math.isqrt: library.find_root,
-    math.lcm: library.find_multiple,
+    math.fmod: _fmod,
+    math.gcd: library.gcd,
+    math.isqrt: library.isqrt,
+    math.lcm: library.lcm,
     math.log: library.take_logarithm,
     math.pow: _raise_float,
     math.prod: library.multiply_all,

@@ -92,11 +92,11 @@ def invert_modulo(number: Any, modulus: Any) -> Any:
     return factor
 
 
-def divide_with_rest(a: Any, b: Any, /) -> Any:
+def divide_with_remainder(a: Any, b: Any, /) -> Any:
     return a // b, a % b
 
 
-def find_root(n: Any, /) -> Any:
+def isqrt(n: Any, /) -> Any:
     n = operator.index(n)
     if n < 0:
         raise ValueError
@@ -110,16 +110,16 @@ def find_root(n: Any, /) -> Any:
     return root
 
 
-def find_divisor(*integers: Any) -> Any:
+def gcd(*integers: Any) -> Any:
     if len(integers) == 2:
-        return find_common_divisor(integers[0], integers[1])
+        return gcd_of_two(integers[0], integers[1])
     divisor = 0
     for integer in integers:
-        divisor = find_common_divisor(integer, divisor)
+        divisor = gcd_of_two(integer, divisor)
     return divisor
 
 
-def find_common_divisor(a: Any, b: Any) -> Any:
+def gcd_of_two(a: Any, b: Any) -> Any:
     a, b = abs(operator.index(a)), abs(operator.index(b))
     if a == 0 or b == 0:
         return a | b
@@ -131,15 +131,15 @@ def find_common_divisor(a: Any, b: Any) -> Any:
     return a << shared
 
 
-def find_multiple(*integers: Any) -> Any:
+def lcm(*integers: Any) -> Any:
     multiple = 1
     for integer in integers:
         size = abs(operator.index(integer))
-        multiple = multiple // find_common_divisor(multiple, size) * size if size else 0
+        multiple = multiple // gcd_of_two(multiple, size) * size if size else 0
     return multiple
 
 
-def find_factorial(n: Any, /) -> Any:
+def factorial(n: Any, /) -> Any:
     if not 0 <= operator.index(n) < 2**31:
         raise ValueError
     product = 1
@@ -148,7 +148,7 @@ def find_factorial(n: Any, /) -> Any:
     return product
 
 
-def count_choices(n: Any, k: Any, /) -> Any:
+def comb(n: Any, k: Any, /) -> Any:
     n, k = operator.index(n), operator.index(k)
     if n < 0 or k < 0:
         raise ValueError

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
 
 import numpy as np
 
@@ -52,7 +51,7 @@ def measure_list(flow: Flow, items: Value) -> Value:
 
 
 def read_list(flow: Flow, items: Value, index: str) -> Value:
-    item = items.type.item
+    item = items.expect(List).item
     if item is None:
         flow.give_up("an index out of range", Cause.UNUSUAL)
     places = zip(item.layout, _locate_parts(flow, items, index), strict=True)
@@ -60,8 +59,7 @@ def read_list(flow: Flow, items: Value, index: str) -> Value:
 
 
 def write_list(flow: Flow, items: Value, index: str, item: Value) -> None:
-    items.type.admit(require_data(item).type)
-    item = flow.convert(item, items.type.item)
+    item = flow.convert(item, items.expect(List).admit(require_data(item).type))
     for kind, part, address in zip(
         item.type.layout, item.parts, _locate_parts(flow, items, index), strict=True
     ):
@@ -69,8 +67,8 @@ def write_list(flow: Flow, items: Value, index: str, item: Value) -> None:
 
 
 def append(flow: Flow, items: Value, item: Value, /) -> Value:
-    items.type.admit(require_data(item).type)
-    header, size = items.parts[0], _measure_item(items.type)
+    items.expect(List).admit(require_data(item).type)
+    header, size = items.parts[0], _measure_item(items.expect(List))
     length = measure_list(flow, items).parts[0]
 
     def grow() -> Value:
@@ -91,14 +89,14 @@ def allocate_items(flow: Flow, items: Value, length: Value, /) -> Value:
     """Give an empty list a length. Its items have no values yet."""
     header, count = items.parts[0], _limit_size(flow, length).parts[0]
     capacity = flow.emit(f"add i64 {count}, {CAPACITY_MIN}")
-    address = _allocate(flow, flow.emit(f"mul i64 {capacity}, {_measure_item(items.type)}"))
+    address = _allocate(flow, flow.emit(f"mul i64 {capacity}, {_measure_item(items.expect(List))}"))
     _write_header(flow, header, count, capacity, address)
     return NONE
 
 
 def delete_item(flow: Flow, items: Value, index: Value, /) -> Value:
     """Remove an item of a list. The index counts from the start, and is valid."""
-    at, size = flow.resize(index, WORD), _measure_item(items.type)
+    at, size = flow.resize(index, WORD), _measure_item(items.expect(List))
     shorter = flow.emit(f"sub i64 {measure_list(flow, items).parts[0]}, 1")
     later = flow.emit(f"sub i64 {shorter}, {at}")
 
@@ -124,14 +122,14 @@ def make_array(flow: Flow, sizes: Sequence[Value], kind: type) -> Value:
     total = flow.emit(f"and i64 {padded}, -8")
     address = _allocate(flow, total)
     _call_for_bytes(flow, "llvm.memset.p0.i64", address, ("i8", "0"), total)
-    types = tuple(size.type for size in shape)
+    types = tuple(size.bounds for size in shape)
     array = Array((np.ndarray,) * len(shape), describe_item(kind), 8 * item_bytes, types, is_writable=True)
     return Value(array, (address, *(size.parts[0] for size in shape)))
 
 
 def read_array(flow: Flow, array: Value, index: str) -> Value:
     """Return an item, or a row that shares the array's memory."""
-    kind, address = array.type, _locate_row(flow, array, index)
+    kind, address = array.expect(Array), _locate_row(flow, array, index)
     if len(kind.shape) > 1:
         return Value(replace(kind, kinds=kind.kinds[1:], shape=kind.shape[1:]), (address, *array.parts[2:]))
     if isinstance(kind.item, Float):
@@ -148,8 +146,8 @@ def read_array(flow: Flow, array: Value, index: str) -> Value:
 def write_array(flow: Flow, array: Value, index: str, item: Value) -> None:
     """Store an item of the array's own class."""
     stored, part = item.type.layout[0], item.parts[0]
-    if array.type.item_bits < WORD:
-        stored = f"i{array.type.item_bits}"
+    if array.expect(Array).item_bits < WORD:
+        stored = f"i{array.expect(Array).item_bits}"
         part = flow.emit(f"trunc i64 {part} to {stored}")
     flow.do(f"store {stored} {part}, ptr {_locate_row(flow, array, index)}, align 1")
 
@@ -192,19 +190,23 @@ def _measure_part(kind: str) -> int:
     return max(int(kind[1:]), WORD) // 8 if kind.startswith("i") else 8
 
 
-def _measure_item(kind: Any) -> int:
-    return sum(map(_measure_part, () if kind.item is None else kind.item.layout))
+def _list_parts(kind: List) -> tuple[str, ...]:
+    return () if kind.item is None else kind.item.layout
+
+
+def _measure_item(kind: List) -> int:
+    return sum(map(_measure_part, _list_parts(kind)))
 
 
 def _locate_parts(flow: Flow, items: Value, index: str) -> list[str]:
-    at = flow.emit(f"mul i64 {index}, {_measure_item(items.type)}")
+    at = flow.emit(f"mul i64 {index}, {_measure_item(items.expect(List))}")
     addresses = [_offset(flow, _load_items(flow, items), at)]
-    for kind in items.type.item.layout:
+    for kind in _list_parts(items.expect(List)):
         addresses.append(_offset(flow, addresses[-1], _measure_part(kind)))
     return addresses[:-1]
 
 
 def _locate_row(flow: Flow, array: Value, index: str) -> str:
-    for factor in (*array.parts[2:], array.type.item_bits // 8):
+    for factor in (*array.parts[2:], array.expect(Array).item_bits // 8):
         index = flow.emit(f"mul i64 {index}, {factor}")
     return _offset(flow, array.parts[0], index)

@@ -128,7 +128,8 @@ def _find_result_kind(name: str, *kinds: type) -> Any:
 
 
 def _rename(number: Value, kind: type) -> Value:
-    return Value(replace(number.type, kind=kind), number.parts)
+    renamed = Float(kind) if isinstance(number.type, Float) else replace(number.bounds, kind=kind)
+    return Value(renamed, number.parts)
 
 
 def _fit(flow: Flow, integer: Value, kind: type) -> Value:
@@ -170,7 +171,7 @@ def _compute_integer(flow: Flow, name: str, a: Value, b: Value) -> Value:
 
 def _raise_integer(flow: Flow, base: Value, exponent: Value) -> Value:
     exponent = integers.demand(flow, exponent)
-    exponent = integers.require(flow, exponent, 0, max(0, exponent.type.hi), "a negative exponent")
+    exponent = integers.require(flow, exponent, 0, max(0, exponent.bounds.hi), "a negative exponent")
     if integers.find_exponent(base) == 1:
         return integers.shift_left(flow, ONE, exponent)
     constant = read_constant(exponent)

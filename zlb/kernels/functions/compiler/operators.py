@@ -49,7 +49,7 @@ def compute(flow: Flow, name: str, a: Value, b: Value) -> Value:
     if name == "mul" and kinds in ((list, int), (int, list)):
         return flow.inline(library.repeat_list, *((a, b) if kinds[0] is list else (b, a)))
     if name == "or_" and kinds == (type, type):  # for `isinstance`
-        union = a.type.object | b.type.object
+        union = a.constant | b.constant
         return Value(Known(flow.findings.tables.setdefault(union, union)))  # the same object in each pass
     return flow.give_up(f"this operator on {kinds[0].__name__} and {kinds[1].__name__}")
 
@@ -70,7 +70,7 @@ def compare(flow: Flow, name: str, a: Value, b: Value) -> Value:
     if kinds in ((list, list), (tuple, tuple)):
         return flow.inline(library.compare_sequences, a, b, Value(Known(getattr(operator, name))))
     if name in ("eq", "ne") and kinds[0] is kinds[1] and kinds[0] in (str, type, type(len)):
-        return make_int(getattr(operator, name)(a.type.object, b.type.object), bool)
+        return make_int(getattr(operator, name)(a.constant, b.constant), bool)
     if name in ("eq", "ne") and type(None) in kinds and {*kinds} <= {*PLAIN_KINDS, int, bool, float}:
         return make_int((kinds[0] is kinds[1]) == (name == "eq"), bool)
     return flow.give_up(f"a comparison of {kinds[0].__name__} and {kinds[1].__name__}")
@@ -105,5 +105,5 @@ def _test_option(flow: Flow, value: Value) -> str:
     if value.type.kind not in PLAIN_KINDS:
         flow.give_up(f"the truth of a {value.type.kind.__name__}")
     if isinstance(value.type, Known):
-        return TRUE if value.type.object else FALSE
+        return TRUE if value.constant else FALSE
     return numbers.test(flow, sequences.measure(flow, value))

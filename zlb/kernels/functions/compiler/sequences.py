@@ -33,7 +33,7 @@ OUT_OF_RANGE = "an index out of range"
 def open_sequence(flow: Flow, value: Value, /) -> Value:
     """Return a record, an array or a list."""
     if isinstance(value.type, Known):
-        return open_constant(flow, value.type.object)
+        return open_constant(flow, value.constant)
     if not isinstance(value.type, Record | Array | List):
         name = "generator" if isinstance(value.type, Generator) else value.type.kind.__name__
         flow.give_up(f"a {name} as a sequence")
@@ -49,7 +49,7 @@ def measure(flow: Flow, value: Value) -> Value:
         return Value(sequence.type.shape[0], sequence.parts[1:2])
     if sequence.type.kind is range:
         return integers.demand(flow, flow.inline(library.measure_range, *split_record(sequence)))
-    return make_int(len(sequence.type.items))
+    return make_int(len(sequence.expect(Record).items))
 
 
 def get_item(flow: Flow, container: Value, key: Value) -> Value:
@@ -62,7 +62,7 @@ def get_item(flow: Flow, container: Value, key: Value) -> Value:
         return container
     constant = read_constant(numbers.read_index(flow, key))
     if isinstance(container.type, Known) and kind in ROW_KINDS and isinstance(constant, int):
-        rows = container.type.object
+        rows = container.constant
         if -len(rows) <= constant < len(rows):
             return lift(flow, rows[constant])
     sequence = open_sequence(flow, container)
@@ -80,9 +80,10 @@ def set_item(flow: Flow, container: Value, key: Value, item: Value) -> Value:
         for part in leading:
             container = flow.dispatch(partial(get_item, flow), container, part)
         return flow.dispatch(partial(set_item, flow), container, last, item)
-    if len(container.type.shape) > 1:
+    array = container.expect(Array)
+    if len(array.shape) > 1:
         flow.give_up("an assignment to a row of an array")
-    converted = flow.dispatch(partial(numbers.convert_item, flow, container.type.item.kind), item)
+    converted = flow.dispatch(partial(numbers.convert_item, flow, array.item.kind), item)
     memory.write_array(flow, container, _check_index(flow, container, key).parts[0], converted)
     return NONE
 
@@ -109,11 +110,11 @@ def iterate(flow: Flow, consume: Callable[[Value], None], iterable: Value) -> Va
         index = Value(Int(0, WORD_MAX), (count,))
         size = measure(flow, sequence) if isinstance(sequence.type, List) else first_size  # a list may grow
         flow.leave_if(integers.compare(flow, "ge", index, size), end, is_folded=True)
-        consume(_read(flow, sequence, integers.assume(flow, index, 0, size.type.hi - 1)))
+        consume(_read(flow, sequence, integers.assume(flow, index, 0, size.bounds.hi - 1)))
 
     with suppress(PathEnded):
         flow.repeat(
-            run_body, None if read_constant(first_size) is None else min(first_size.type.hi, WORD_MAX)
+            run_body, None if read_constant(first_size) is None else min(first_size.bounds.hi, WORD_MAX)
         )
     return flow.arrive(end)
 
@@ -124,16 +125,16 @@ def _check_index(flow: Flow, sequence: Value, key: Value) -> Value:
         flow.give_up("a mask as an index")
     size = integers.require(flow, measure(flow, sequence), 0, WORD_MAX, "such a long range")
     index = integers.require(flow, numbers.read_index(flow, key), -WORD_MAX, WORD_MAX, OUT_OF_RANGE)
-    if size.type.hi == 0 or index.type.lo >= size.type.hi or index.type.hi < -size.type.hi:
+    if size.bounds.hi == 0 or index.bounds.lo >= size.bounds.hi or index.bounds.hi < -size.bounds.hi:
         flow.give_up(OUT_OF_RANGE, Cause.UNUSUAL)
     if None not in (read_constant(index), read_constant(size)):
-        return make_int(index.type.lo % size.type.lo)
+        return make_int(index.bounds.lo % size.bounds.lo)
     bits, length = index.parts[0], size.parts[0]
     is_negative = integers.compare(flow, "lt", index, integers.ZERO)
     bits = flow.select(is_negative, "i64", flow.emit(f"add i64 {bits}, {length}"), bits)
-    if not 0 <= index.type.lo <= index.type.hi < size.type.lo:
+    if not 0 <= index.bounds.lo <= index.bounds.hi < size.bounds.lo:
         flow.give_up_if(flow.emit(f"icmp uge i64 {bits}, {length}"), OUT_OF_RANGE)
-    return Value(Int(0, size.type.hi - 1), (bits,))
+    return Value(Int(0, size.bounds.hi - 1), (bits,))
 
 
 def _read(flow: Flow, sequence: Value, index: Value) -> Value:
@@ -145,13 +146,13 @@ def _read(flow: Flow, sequence: Value, index: Value) -> Value:
     if sequence.type.kind is range:
         return _read_range(flow, index, *items)
     if read_constant(index) is not None:
-        return items[index.type.lo]
+        return items[index.bounds.lo]
     return flow.switch(index.parts[0], "i64", [partial(items.__getitem__, at) for at in range(len(items))])
 
 
 def _read_range(flow: Flow, index: Value, start: Value, stop: Value, step: Value) -> Value:
-    lo = start.type.lo if step.type.lo >= 0 else min(start.type.lo, stop.type.lo + 1)
-    hi = start.type.hi if step.type.hi <= 0 else max(start.type.hi, stop.type.hi - 1)
+    lo = start.bounds.lo if step.bounds.lo >= 0 else min(start.bounds.lo, stop.bounds.lo + 1)
+    hi = start.bounds.hi if step.bounds.hi <= 0 else max(start.bounds.hi, stop.bounds.hi - 1)
     item = Int(lo, hi)
     first, distance, times = (flow.resize(one, item.width) for one in (start, step, index))
     passed = flow.emit(f"mul i{item.width} {distance}, {times}")

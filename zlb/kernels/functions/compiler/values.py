@@ -6,14 +6,16 @@ Two types of one `family` join to a third of it. All others join to a `Union`.
 
 from __future__ import annotations
 
+import builtins
 import struct
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass, field, replace
 from types import FunctionType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import numpy as np
 
+Wanted = TypeVar("Wanted")
 WORD = 64
 WORD_MAX = 2**63 - 1
 Site = tuple[Hashable, ...]
@@ -29,10 +31,26 @@ class Unsettled(Untranslatable):
 
 
 class Value(NamedTuple):
-    """One of the types below, and an LLVM register or literal for each entry of its layout."""
+    """A type, and an SSA register or a literal for each entry of its layout.
 
-    type: Any
+    The properties are for code that has already tested the type. A mistake is then an internal error, not wrong code.
+    """
+
+    type: Type
     parts: tuple[str, ...] = ()
+
+    @property
+    def bounds(self) -> Int:
+        return self.expect(Int)
+
+    @property
+    def constant(self) -> Any:
+        return self.expect(Known).object
+
+    def expect(self, wanted: builtins.type[Wanted]) -> Wanted:
+        if not isinstance(self.type, wanted):
+            raise TypeError(f"expected {wanted.__name__}, not {self.type}")
+        return self.type
 
 
 def count_bits(lo: int, hi: int) -> int:
@@ -133,7 +151,7 @@ class Record:
     """A fixed number of values: a tuple, a global list of mixed types, or the start, stop and step of a range."""
 
     kind: type
-    items: tuple[Any, ...]
+    items: tuple[Type, ...]
 
     @property
     def layout(self) -> tuple[str, ...]:
@@ -174,7 +192,7 @@ class Array:
 
     def join(self, other: Array, widens: bool) -> Array:
         pairs = zip(self.shape, other.shape, strict=True)
-        return replace(self, shape=tuple(join(one, two, widens) for one, two in pairs))
+        return replace(self, shape=tuple(one if one == two else one.join(two, widens) for one, two in pairs))
 
 
 class List:
@@ -188,7 +206,7 @@ class List:
 
     def __init__(self) -> None:
         self._leader = self
-        self._item: Any = None
+        self._item: Type | None = None
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, List) and self._find_leader() is other._find_leader()
@@ -197,13 +215,15 @@ class List:
         return 0
 
     @property
-    def item(self) -> Any:
+    def item(self) -> Type | None:
         """The join of all that is ever stored; None if nothing is."""
         return self._find_leader()._item
 
-    def admit(self, item: Any) -> None:
+    def admit(self, item: Type) -> Type:
+        """Return the new type of the items."""
         known = self.item
-        self._find_leader()._item = item if known is None else join(known, item, widens=True)
+        joined = self._find_leader()._item = item if known is None else join(known, item, widens=True)
+        return joined
 
     def join(self, other: List, widens: bool) -> List:
         item = other.item
@@ -220,7 +240,7 @@ class List:
 class Union:
     """A value whose class depends on the path taken. It has the number of its option, and the parts of all options."""
 
-    options: tuple[Any, ...]
+    options: tuple[Option, ...]
     kind = object
 
     @property
@@ -258,20 +278,23 @@ class Closure:
         return self
 
 
+Option: TypeAlias = Int | Float | Known | Record | Array | List | Generator | Closure
+"""A type whose values all have one class."""
+Type: TypeAlias = Option | Union
 NONE = Value(Known(None))
 UNBOUND = Value(Known(object()))
 """Stands for a variable that has not been assigned."""
 
 
-def list_options(of: Any) -> tuple[Any, ...]:
+def list_options(of: Type) -> tuple[Option, ...]:
     return of.options if isinstance(of, Union) else (of,)
 
 
-def join(first: Any, second: Any, widens: bool = False) -> Any:
+def join(first: Type, second: Type, widens: bool = False) -> Type:
     """Return a type that has the values of both. `widens` rounds bounds that have grown, so that loops converge."""
     if first == second:
         return first
-    options = {option.family: option for option in list_options(first)}
+    options: dict[Hashable, Any] = {option.family: option for option in list_options(first)}
     for option in list_options(second):
         known = options.setdefault(option.family, option)
         if known != option and (joined := known.join(option, False)) != known:
@@ -294,7 +317,7 @@ def make_record(items: Sequence[Value], kind: type = tuple) -> Value:
     return Value(Record(kind, tuple(item.type for item in items)), parts)
 
 
-def split_parts(types: Sequence[Any], parts: Sequence[str]) -> list[Value]:
+def split_parts(types: Sequence[Type], parts: Sequence[str]) -> list[Value]:
     """Return the values of these types whose parts follow each other."""
     values, at = [], 0
     for one in types:
@@ -305,13 +328,13 @@ def split_parts(types: Sequence[Any], parts: Sequence[str]) -> list[Value]:
 
 
 def split_record(record: Value) -> list[Value]:
-    return split_parts(record.type.items, record.parts)
+    return split_parts(record.expect(Record).items, record.parts)
 
 
 def read_constant(value: Value) -> int | float | None:
     """Return the number that a value always has, or None."""
-    if isinstance(value.type, Int) and value.type.lo == value.type.hi and not value.type.origins:
-        return value.type.lo
+    if isinstance(value.type, Int) and value.bounds.lo == value.bounds.hi and not value.bounds.origins:
+        return value.bounds.lo
     if isinstance(value.type, Float) and value.parts[0].startswith("0x"):
         return struct.unpack(">d", bytes.fromhex(value.parts[0][2:]))[0]
     return None
