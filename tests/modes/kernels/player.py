@@ -5,18 +5,22 @@ Each line of stdin is a `KernelRun`, and gets a line of JSON on stdout.
 
 import json
 import math
+import os
 import runpy
 import sys
 import warnings
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from unittest.mock import patch
 
 import numpy as np
 
 from tests.modes.kernels.programs import DrawnKernel, draw_kernel
+from zlb.kernels.hashes.codegen.cpu_variants import list_supported
 
 ROUNDS_MAX = 8
 """The spans are searched again for as long as Python's part shrinks, so that widened code is compared too."""
@@ -66,9 +70,21 @@ def count_python_calls(action: Callable[[], object], name: str = "puzzle") -> tu
         sys.setprofile(None)
 
 
+@contextmanager
+def using(vectors: str) -> Iterator[None]:
+    """Give all code with text these vectors, even if its loops would make zlb keep it scalar."""
+    with ExitStack() as patches:
+        if vectors and find_spec(name := "zlb.kernels.functions.compiler.module"):  # not in 0.12.0
+            module = import_module(name)
+            patches.enter_context(patch.object(module, "wants_lanes", lambda _: vectors != "scalar"))
+        if vectors in (variant.name for variant in list_supported()):
+            patches.enter_context(patch.dict(os.environ, ZLB_SIMD=vectors))
+        yield
+
+
 def play(drawn: DrawnKernel) -> dict:
     """Return the first fault, the search's warnings, and how many integers Python computed that raise nothing."""
-    with TemporaryDirectory() as folder, warnings.catch_warnings(action="ignore"):
+    with TemporaryDirectory() as folder, warnings.catch_warnings(action="ignore"), using(drawn.vectors):
         puzzle = load_puzzle(drawn, Path(folder))
         check = puzzle.checker(drawn.params)
         expected = {n: try_call(check, n) for span in drawn.spans for n in range(*span)}
@@ -92,14 +108,14 @@ def play(drawn: DrawnKernel) -> dict:
         return {"fault": fault, "warnings": list(getattr(search, "warnings", ())), "left": left}
 
 
-def review_at_once(patch: Callable = setattr) -> None:
+def review_at_once(assign: Callable = setattr) -> None:
     """Make searches compile again after the first integer that Python computes, however fast that is."""
     for name in "search", "loop_choice":  # the first in 0.12.0
         with suppress(ImportError):  # an earlier release
             module = import_module(f"zlb.kernels.functions.{name}")
             if hasattr(module, "REVIEW_NS"):
-                patch(module, "REVIEW_NS", 0)
-                patch(module, "PYTHON_SHARE_MAX", 0)
+                assign(module, "REVIEW_NS", 0)
+                assign(module, "PYTHON_SHARE_MAX", 0)
 
 
 def main() -> None:

@@ -1,10 +1,11 @@
 """Draws a module with a kernel, its parameters and the ranges to search."""
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from textwrap import indent
 
+from tests.modes.kernels.texts import Texts, format_kernel
 from tests.modes.kernels.values import MASKS, MODULI, Values, draw_constant
 
 TOPIC_RATES = {
@@ -23,6 +24,10 @@ SHORT_TOPICS = (["numpy"], ["numpy"], ["bits"], ["bits", "arithmetic"], ["arithm
 SPAN, SHORT_SPAN = 12, 80
 """Short kernels are tested in vectors, which need enough integers."""
 SHORT_RATE = 0.3
+TEXT_RATE, LANES_RATE = 0.6, 0.15
+TEXT_SPAN = 70
+VECTORS = ("scalar", "avx512", "avx512", "avx2", "sse2")
+"""A CPU that lacks them uses its own."""
 HEAD = """\
 import functools
 import hashlib
@@ -65,9 +70,38 @@ class DrawnKernel:
     """How many statements can be left out, by their numbers."""
     is_swept: bool = False
     """Whether a search with other parameters comes first."""
+    vectors: str = ""
+    """One of `VECTORS`, for all code with text that can have it. If it is empty, zlb decides."""
 
 
 def draw_kernel(seed: int, omitted: Collection[int] = ()) -> DrawnKernel:
+    """A few kernels of integers also get a text, so that their code gets lanes."""
+    rng = Random(f"text {seed}")
+    sort, vectors = rng.random(), rng.choice(VECTORS)
+    if sort < TEXT_RATE:
+        return replace(draw_text_kernel(rng, omitted), vectors=vectors)
+    drawn = draw_integer_kernel(seed, omitted)
+    if sort < TEXT_RATE + LANES_RATE:
+        source = drawn.source.replace("0.75):\n", "0.75):\n    chr(n & 127)\n")
+        return replace(drawn, source=source, vectors=vectors)
+    return drawn
+
+
+def draw_text_kernel(rng: Random, omitted: Collection[int]) -> DrawnKernel:
+    """Each power of ten from 10**8 on has its own code, so the spans reach only a few."""
+    first, drawn, last = Texts(rng).draw_body()
+    kept = [statement for at, statement in enumerate(drawn) if at not in omitted]
+    texts = {"prefix": rng.choice(("", "Zz 9", "0" * 30, "caf\xe9")), "salt": rng.randbytes(rng.randrange(9))}
+    params = rng.choice(({}, {}, {"key": rng.randint(-(10**6), 10**6)}, texts))
+    middle = 10 ** rng.randint(8, 18)
+    starts = rng.choice(
+        ([0, 10 ** rng.randint(2, 7) - 20], [0, 970], [middle - 20], [middle], [2**63 - TEXT_SPAN])
+    )
+    spans = [(start, start + TEXT_SPAN) for start in starts]
+    return DrawnKernel(format_kernel([*first, *kept, last]), params, spans, len(drawn))
+
+
+def draw_integer_kernel(seed: int, omitted: Collection[int] = ()) -> DrawnKernel:
     rng = Random(seed)
     topics = {topic for topic, rate in TOPIC_RATES.items() if rng.random() < rate} or {"bits"}
     is_short = rng.random() < SHORT_RATE
