@@ -21,17 +21,15 @@ from zlb.kernels.python_turns import python_turn
 if TYPE_CHECKING:
     from zlb.kernels.functions.search import FunctionSearch
 
-KINDS = {"int": int, "float": float, "bool": bool}
+KINDS = {"int": int, "float": float, "bool": bool, "str": str, "bytes": bytes}
 """The types that parameters may have, by annotation."""
-KINDS_BESIDE_WORDS = {**KINDS, "str": str, "bytes": bytes}
-"""The same for functions of words, which Python runs without compiling them."""
 
 
 class FunctionKernel(UserFunction):
     """A kernel whose hits are the integers for which `function` does not return 0. The result is their digest.
 
-    The parameters of the function after the first are those of the kernel: int, float or bool. If the first one has
-    the type bytes, the kernel searches words, Python runs it, and its parameters may also be str or bytes.
+    The parameters of the function after the first are those of the kernel: int, float, bool, str or bytes. If the
+    first one has the type bytes, the kernel searches words, and Python runs it.
     """
 
     def __init__(self, function: Callable[..., int]) -> None:
@@ -50,7 +48,7 @@ class FunctionKernel(UserFunction):
         for parameter in self._parameters:
             if self._kind(parameter) is None:
                 raise TypeError(
-                    f"parameter {parameter.name} of kernel {self.name} needs a type: {', '.join(self._kinds)}"
+                    f"parameter {parameter.name} of kernel {self.name} needs a type: {', '.join(KINDS)}"
                 )
 
     def __call__(self, n: int, *args: Any, **kwargs: Any) -> int:
@@ -111,10 +109,14 @@ class FunctionKernel(UserFunction):
                 raise KernelError(f"{self.name} needs the parameter {parameter.name}")
             if kind is float and type(value) is int and abs(value) < INTEGERS_MAX:
                 value = float(value)
+            if kind is bytes and type(value) is str:
+                value = value.encode()
             if type(value) is not kind or (
                 isinstance(value, int) and not -INTEGERS_MAX <= value < INTEGERS_MAX
             ):
                 given = "" if type(value) is kind else f", not {type(value).__name__}"
+                if kind in (str, bytes) and type(value) is int:
+                    given += f": on the command line, write digits as {parameter.name}='json:\"007\"'"
                 if type(value).__module__ == "numpy":
                     given += ": NumPy's numbers compute differently, so convert it with .item()"
                 raise KernelError(
@@ -130,11 +132,7 @@ class FunctionKernel(UserFunction):
 
     def _kind(self, parameter: inspect.Parameter) -> type | None:
         """Return the type of a parameter, by its annotation or else its default."""
-        return self._kinds.get(_name_type(parameter))
-
-    @property
-    def _kinds(self) -> Mapping[str, type]:
-        return KINDS_BESIDE_WORDS if self._takes_words else KINDS
+        return KINDS.get(_name_type(parameter))
 
 
 @overload

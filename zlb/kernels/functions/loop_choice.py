@@ -5,6 +5,9 @@ that cost the most decides what is tried next:
 
     an overflow                       its operations get twice the bits, up to `WIDTH_MAX`
     a full arena                      a larger one, up to `ARENA_BYTES_MAX`; then numba
+    text, a hash or a seed            code that has them, mostly with a lane for each integer: see `text_loops.py`
+    a text that outgrows its room     twice the room; then numba
+    lanes that loop for too long      code without lanes
     a construct that is not compiled  numba, if it can compile the kernel
 
 If nothing helps and Python takes most of the time, the search says so.
@@ -20,11 +23,12 @@ waits `COMPILING_S` for it, and then goes on with the code that it has, or in Py
 from __future__ import annotations
 
 import ast
-import copy
 import threading
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
+from time import perf_counter_ns
 from types import FunctionType
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -32,13 +36,16 @@ from weakref import WeakKeyDictionary
 from zlb.kernels.functions.background import Background
 from zlb.kernels.functions.compiler.code import Cause, Place, Reason
 from zlb.kernels.functions.compiler.integers import WIDTH_MAX
-from zlb.kernels.functions.compiler.program import Translator
-from zlb.kernels.functions.compiler.values import Site, Unsettled, Untranslatable
+from zlb.kernels.functions.compiler.plans import Plan
+from zlb.kernels.functions.compiler.program import Program, Translator
+from zlb.kernels.functions.compiler.values import Int, Site, Unsettled, Untranslatable
 from zlb.kernels.functions.loops import Loop, PythonLoop
 from zlb.kernels.functions.native_loop import NativeLoop
 from zlb.kernels.functions.numba_prospects import explain_doubt, is_hopeless
 from zlb.kernels.functions.sources import find_definition
+from zlb.kernels.functions.text_loops import WAITING, TextLoops
 from zlb.kernels.functions.user_function import UserFunction, name_place
+from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS, CpuVariant, read_environment
 
 COMPILING_S = 4.0
 REVIEW_NS = 30_000_000
@@ -50,6 +57,7 @@ SINGLE_WIDENINGS_MAX = 4
 """After so many compilations, all operations of the width that has overflowed are widened at once."""
 ARENA_BYTES_MIN, ARENA_BYTES_MAX = 1 << 20, 1 << 26
 """For each thread. Only the pages that are touched take memory."""
+NUMBAS_CAUSES = (Cause.UNSUPPORTED, Cause.MEMORY, Cause.LENGTH)
 
 _first_values: WeakKeyDictionary[UserFunction, tuple[Any, ...]] = WeakKeyDictionary()
 
@@ -67,16 +75,21 @@ class LoopChoice:
         self.is_mostly_python = False
         self._kernel, self._values = kernel, values
         self._lock = threading.Lock()
-        self._widths: dict[Site, int] = {}
+        self._began_ns = perf_counter_ns()
+        self._arena_bytes = ARENA_BYTES_MIN
+        self._used_widths: dict[Site, int] = {}
+        """The bits of each operation that may overflow, in the latest code that has it."""
         self._widenings = 0
+        self._counts_digits = False
         self._may_try_numba = True
+        self._text_obstacle: Reason | None = None
+        """What has kept the code with text from being compiled."""
         self._final: set[Reason] = set()
         """Those for which nothing helps, and of which the user knows."""
         self._total_ns, self._python_ns = 0, Counter[Reason]()
         """The time since the last review, and the part that Python took for each reason."""
         self._translator = Translator(kernel.function, values, Place(*kernel.place))
-        self._variables = _list_varied(_first_values.setdefault(kernel, values), values)
-        """The places of the parameters that are not compiled as constants."""
+        self._plan = Plan(variables=_list_varied(_first_values.setdefault(kernel, values), values))
         self._searched_ns = 0
         self.loop: Loop = PythonLoop(Reason(Cause.UNSUPPORTED, "this function", self._translator.place))
         self._start_compiler(self._choose_first)
@@ -88,26 +101,27 @@ class LoopChoice:
     def _take_step(self, step: Callable[[], None]) -> None:
         try:
             step()
-        except Exception as error:  # noqa: BLE001 - the user is warned, and the hits do not depend on the compiler
-            reason = Reason(Cause.UNSUPPORTED, describe_bug(error), self._translator.place)
+        except Exception as error:  # noqa: BLE001 - see `_explain`
+            reason = self._explain(error)
+            self._final.add(reason)
             self.loop = PythonLoop(reason)
             self._settle_for_python(reason)
 
     def _choose_first(self) -> None:
-        self.loop = self._compile(ARENA_BYTES_MIN)
-        if isinstance(self.loop, PythonLoop) and self._variables:
-            self._fix_variables()
+        self._rebuild()
+        if isinstance(self.loop, PythonLoop) and self._plan.variables:
+            self._rebuild(variables=())
         if isinstance(self.loop, PythonLoop):
-            self._improve(self.loop.reasons[0], python_share=1)
+            self._improve(self.loop.reason, python_share=1)
 
     def account(self, loop: Loop, reason: Reason | None, compiled_ns: int, finishing_ns: int) -> None:
         """Charge Python's time for a batch to its first reason, if it has any, and review that if it is due."""
         with self._lock:
-            if loop is not self.loop or self._compiler.is_alive():
+            if loop is not self.loop or reason is WAITING or self._compiler.is_alive():
                 return
             self._searched_ns += compiled_ns + finishing_ns
-            if self._variables and self._searched_ns > VARIABLES_NS:
-                self._start_compiler(self._fix_variables)
+            if self._plan.variables and self._searched_ns > VARIABLES_NS:
+                self._start_compiler(partial(self._rebuild, variables=()))
                 return
             self._total_ns += compiled_ns + finishing_ns
             if reason is not None:
@@ -120,58 +134,110 @@ class LoopChoice:
                     self._start_compiler(partial(self._improve, costliest, share))
 
     def _improve(self, reason: Reason, python_share: float) -> None:
-        if self._variables:
-            self._fix_variables()
-            return
-        loop = self.loop
-        if isinstance(loop, NativeLoop):
-            if reason.cause is Cause.OVERFLOW and self._widen(reason, loop):
-                self.loop = self._compile(loop.arena_bytes)
-                return
-            if reason.cause is Cause.MEMORY and loop.arena_bytes < ARENA_BYTES_MAX:
-                self.loop = copy.copy(loop)
-                self.loop.arena_bytes *= 8
-                return
-        if reason.cause in (Cause.UNSUPPORTED, Cause.MEMORY) and self._try_numba(reason):
+        if reason.cause is Cause.TEXT:
+            obstacle = self._text_obstacle = self._text_obstacle or self._add_text()
+        else:
+            obstacle = None if self._change_plan(reason) else reason
+        if obstacle is None or (obstacle.cause in NUMBAS_CAUSES and self._try_numba(obstacle)):
             return
         if python_share > 0.5:
-            self._settle_for_python(reason)
+            self._final.add(reason)
+            self._settle_for_python(obstacle)
+
+    def _change_plan(self, reason: Reason) -> bool:
+        """Compile again in a way that avoids this reason. Return whether there is one."""
+        if self._plan.variables:
+            self._rebuild(variables=())
+        elif not isinstance(self.loop, NativeLoop | TextLoops):
+            return False
+        elif reason.origins and (widths := self._widen(reason)):
+            self._rebuild(widths=widths)
+        elif reason.cause is Cause.MEMORY and self._arena_bytes < ARENA_BYTES_MAX:
+            self._arena_bytes *= 8
+            self._rebuild()  # from the cache
+        elif reason.cause in (Cause.MEMORY, Cause.BUDGET) and self._plan.has_text and self._plan.has_lanes:
+            self._rebuild(has_lanes=False)
+        else:
+            return False
+        return True
+
+    def _add_text(self) -> Reason | None:
+        """Return what keeps the kernel from being compiled even so, if anything does."""
+        plan = replace(self._plan, variables=(), has_text=True, variant=_choose_variant())
+        program = self._translate(plan)
+        if isinstance(program, Reason):
+            return program
+        self._plan, self._counts_digits = plan, program.flow.counts_digits
+        self._rebuild()
+        return None
+
+    def _rebuild(self, **changes: Any) -> None:
+        self._plan = plan = replace(self._plan, **changes)
+        self._total_ns, self._python_ns = 0, Counter()
+        if not plan.has_text:
+            self.loop = self._compile(self._prepare(plan, plan.integers))
+            return
+        meanwhile = self.loop.meanwhile if isinstance(self.loop, TextLoops) else self.loop
+        began_ns = self._began_ns if self._is_prompt else None
+        self.loop = TextLoops(
+            partial(self._prepare, plan), self._compile, self._counts_digits, meanwhile, began_ns
+        )
+
+    def _prepare(self, plan: Plan, integers: Int) -> Loop:
+        """Return a loop for `_compile`."""
+        program = self._translate(replace(plan, integers=integers))
+        if isinstance(program, Reason):
+            return PythonLoop(program)
+        try:
+            return NativeLoop(program, self._arena_bytes)
+        except Exception as error:  # noqa: BLE001 - see `_explain`
+            return PythonLoop(self._explain(error))
+
+    def _compile(self, loop: Loop) -> Loop:
+        try:
+            return loop.compile() if isinstance(loop, NativeLoop) else loop
+        except Exception as error:  # noqa: BLE001 - see `_explain`
+            return PythonLoop(self._explain(error))
+
+    def _translate(self, plan: Plan) -> Program | Reason:
+        """Return a program that is worth compiling, or why there is none."""
+        try:
+            program = self._translator.translate(plan)
+        except Exception as error:  # noqa: BLE001 - see `_explain`
+            return self._explain(error)
+        self._used_widths |= program.flow.findings.used_widths
+        reasons = list(program.flow.reasons)
+        needs_text = [reason for reason in reasons if reason.cause is Cause.TEXT]
+        may_widen = any(reason.cause is Cause.OVERFLOW for reason in reasons)
+        if program.can_finish or (may_widen and not needs_text and not plan.has_text):
+            return program
+        unsupported = [reason for reason in reasons if reason.cause is Cause.UNSUPPORTED]
+        endless = Reason(Cause.UNUSUAL, "a function that never returns", self._translator.place)
+        return [endless, *reasons, *unsupported, *needs_text][-1]
+
+    def _explain(self, error: Exception) -> Reason:
+        """The user is warned of any failure of the compiler, and the hits do not depend on it."""
+        self._may_try_numba &= not isinstance(error, Unsettled)
+        what = str(error)
+        if not isinstance(error, Untranslatable):
+            what = f"this function because of an internal error ({error!r:.200})"
+        return Reason(Cause.UNSUPPORTED, what, self._translator.place)
 
     def _settle_for_python(self, reason: Reason) -> None:
-        self._final.add(reason)
         if not self.is_mostly_python:
             self._warn(reason, f"so plain Python computes most of {self._kernel.name}, which is slower")
             self.is_mostly_python = True
 
-    def _fix_variables(self) -> None:
-        self._variables = []
-        self._total_ns, self._python_ns = 0, Counter()
-        self.loop = self._compile(ARENA_BYTES_MIN)
-
-    def _compile(self, arena_bytes: int) -> Loop:
-        try:
-            program = self._translator.translate(self._widths, self._variables)
-            if program.can_finish or any(reason.cause is Cause.OVERFLOW for reason in program.reasons):
-                return NativeLoop(program, arena_bytes)
-        except Untranslatable as error:
-            self._may_try_numba &= not isinstance(error, Unsettled)
-            return PythonLoop(Reason(Cause.UNSUPPORTED, str(error), self._translator.place))
-        except Exception as error:  # noqa: BLE001 - the user is warned, and the hits do not depend on the compiler
-            return PythonLoop(Reason(Cause.UNSUPPORTED, describe_bug(error), self._translator.place))
-        unsupported = [reason for reason in program.reasons if reason.cause is Cause.UNSUPPORTED]
-        endless = Reason(Cause.UNUSUAL, "a function that never returns", self._translator.place)
-        return PythonLoop([endless, *program.reasons, *unsupported][-1])
-
-    def _widen(self, reason: Reason, loop: NativeLoop) -> bool:
-        """Give the narrowest operations that may have overflowed more bits. Return whether there are any."""
-        used = loop.program.used_widths
+    def _widen(self, reason: Reason) -> dict[Site, int] | None:
+        """Return widths with more bits for the narrowest operations that may have overflowed, if there are any."""
+        used = dict(self._used_widths)
         least = min(used[site] for site in reason.origins)
         if least >= WIDTH_MAX:
-            return False
+            return None
         self._widenings += 1
         sites = reason.origins if self._widenings <= SINGLE_WIDENINGS_MAX else used
-        self._widths |= {site: min(2 * least, WIDTH_MAX) for site in sites if used[site] < 2 * least}
-        return True
+        wider = {site: min(2 * least, WIDTH_MAX) for site in sites if used[site] < 2 * least}
+        return {**self._plan.widths, **wider}
 
     def _try_numba(self, reason: Reason) -> bool:
         function = self._kernel.function
@@ -195,10 +261,12 @@ class LoopChoice:
         self.warnings += (f"{name_place(*reason.place)}: zlb cannot compile {reason.what}, {consequence}",)
 
 
-def describe_bug(error: Exception) -> str:
-    return f"this function because of an internal error ({error!r:.200})"
+def _choose_variant() -> CpuVariant:
+    """Return the vectors that `ZLB_SIMD` names, or else those of this CPU."""
+    named = VARIANTS.get(read_environment() or "")
+    return named if named and not named.sha else VARIANTS["generic"]
 
 
-def _list_varied(first: tuple[Any, ...], values: tuple[Any, ...]) -> list[int]:
-    """Return the places of the numbers that differ. A truth value stays a constant, as it has only two cases."""
-    return [at for at, value in enumerate(values) if value != first[at] and type(value) is not bool]
+def _list_varied(first: tuple[Any, ...], values: tuple[Any, ...]) -> tuple[int, ...]:
+    """Return the places of the numbers that differ. Text and truth values stay constants."""
+    return tuple(at for at, value in enumerate(values) if value != first[at] and type(value) in (int, float))

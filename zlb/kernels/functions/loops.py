@@ -21,6 +21,7 @@ class Batch(NamedTuple):
     stopped_at: int
     integers: Sequence[int]
     results: Sequence[int]
+    reasons: Sequence[Reason]
 
 
 class Runner(Protocol):
@@ -34,8 +35,6 @@ class Runner(Protocol):
 class Loop(Protocol):
     """A kernel's compiled code. Several threads may run it at the same time."""
 
-    reasons: Sequence[Reason]
-
     def open(self, stop_flag: Any) -> Runner: ...
 
 
@@ -43,11 +42,11 @@ class PythonLoop:
     """Leaves every integer to Python; implements `Loop`."""
 
     def __init__(self, reason: Reason) -> None:
-        self.reasons: Sequence[Reason] = [reason]
+        self.reason = reason
 
     def open(self, stop_flag: Any) -> Runner:
         def run(start: int, stop: int, hits_max: int, records_max: int) -> Batch:
             end = min(stop, start + records_max)
-            return Batch(end, range(start, end), [-1])
+            return Batch(end, range(start, end), [-1], [self.reason])
 
         return run

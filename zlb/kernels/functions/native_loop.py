@@ -6,7 +6,6 @@ import ctypes
 import hashlib
 import platform
 import sys
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
@@ -15,9 +14,9 @@ from typing import Any
 import numpy as np
 from llvmlite import binding
 
-from zlb.kernels.functions.compiler.code import Reason
 from zlb.kernels.functions.compiler.division import replace_runtime_divisions
-from zlb.kernels.functions.compiler.program import BLOCK, Frame, Program
+from zlb.kernels.functions.compiler.module import BLOCK, Frame
+from zlb.kernels.functions.compiler.program import Program
 from zlb.kernels.functions.compiler.values import Untranslatable
 from zlb.kernels.functions.loops import RECORDS_MAX, Batch, Runner
 from zlb.kernels.hashes.codegen import compile_cache
@@ -36,39 +35,74 @@ class FunctionSpec:
     text: str = field(repr=False, compare=False)
     variant: CpuVariant = VARIANTS["generic"]
     name: str = "kernel"
+    routines: str = field(default="", repr=False, compare=False)
 
     def build(self) -> str:
-        return optimise(self.text, compile_cache.machine_for(self.variant))
+        return optimise(self.text, compile_cache.machine_for(self.variant), self.routines)
 
 
-def optimise(text: str, machine: Any) -> str:
-    """Return the module for one of LLVM's target machines, after the passes of `-O3`."""
-    module = binding.parse_assembly(text)
-    module.triple, module.data_layout = machine.triple, str(machine.target_data)
-    module.verify()
+def optimise(text: str, machine: Any, routines: str = "") -> str:
+    """Return the module for one of LLVM's target machines, after the passes of `-O3`, and with its routines."""
+    module = _parse(text, machine)
     options = binding.create_pipeline_tuning_options(speed_level=3)
     options.loop_vectorization = options.loop_unrolling = True
     builder = binding.create_pass_builder(machine, options)
     builder.getModulePassManager().run(module, builder)
+    if routines:
+        _inline_routines(module, _parse(routines, machine), binding.create_pass_builder(machine, options))
     return replace_runtime_divisions(str(module))
+
+
+def _parse(text: str, machine: Any) -> Any:
+    module = binding.parse_assembly(text)
+    module.triple, module.data_layout = machine.triple, str(machine.target_data)
+    module.verify()
+    return module
+
+
+def _inline_routines(module: Any, routines: Any, builder: Any) -> None:
+    """Only remove the rounds that nothing needs, and move those that few integers need behind their branch."""
+    names = [function.name for function in routines.functions if not function.is_declaration]
+    module.link_in(routines)
+    for name in names:
+        module.get_function(name).linkage = "internal"
+    passes = binding.create_new_module_pass_manager()
+    passes.add_always_inliner_pass()
+    passes.add_global_dead_code_eliminate_pass()
+    passes.add_new_gvn_pass()
+    passes.add_aggressive_dce_pass()
+    passes.add_sinking_pass()
+    passes.run(module, builder)
 
 
 class NativeLoop:
     """A kernel as machine code; implements `Loop`."""
 
     def __init__(self, program: Program, arena_bytes: int) -> None:
-        self.program, self.arena_bytes = program, arena_bytes
-        self.reasons: Sequence[Reason] = program.reasons
-        self._addresses = np.array([_find_address(target) for target in program.addresses], np.uint64)
-        text = program.format_module(IS_X86)
-        spec = FunctionSpec(hashlib.sha256(text.encode()).hexdigest(), text)
-        if not compile_cache.contains(spec):
+        """This does not compile yet."""
+        self.arena_bytes = arena_bytes
+        self._uses_arena = program.flow.uses_arena
+        self._targets = program.flow.addresses
+        """They must live as long as their addresses."""
+        self._addresses = np.array(list(map(_find_address, self._targets)), np.uint64)
+        text, routines, self._reasons, self.lanes = program.format_module(IS_X86)
+        digest = hashlib.sha256((text + routines).encode()).hexdigest()
+        self._spec = FunctionSpec(digest, text, program.flow.findings.plan.variant, routines=routines)
+
+    @property
+    def is_cached(self) -> bool:
+        return compile_cache.contains(self._spec)
+
+    def compile(self) -> NativeLoop:
+        """Return this loop, which can then be opened."""
+        if not self.is_cached:
             _delete_old_files()
         _provide_symbols()
-        code = compile_cache.load_once(spec)
+        code = compile_cache.load_once(self._spec)
         if code is None:
             raise Untranslatable("code for which LLVM needs the runtime library of a C compiler")
         self._code = code
+        return self
 
     def open(self, stop_flag: Any) -> Runner:
         buffers = {
@@ -76,7 +110,7 @@ class NativeLoop:
             "addresses": self._addresses,
             "results": np.empty(BLOCK, np.int64),
             "records": np.empty((RECORDS_MAX + BLOCK, 2), np.int64),
-            "arena": np.empty(self.arena_bytes if self.program.uses_arena else 0, np.uint8),
+            "arena": np.empty(self.arena_bytes if self._uses_arena else 0, np.uint8),
         }
         frame = Frame(
             arena_bytes=self.arena_bytes, **{name: array.ctypes.data for name, array in buffers.items()}
@@ -86,7 +120,8 @@ class NativeLoop:
             frame.start, frame.count = start, stop - start
             frame.hits_max, frame.records_max = min(hits_max, records_max), records_max
             tested = self._code.call(ctypes.addressof(frame))
-            return Batch(start + tested, *buffers["records"][: frame.record_count].T.tolist())
+            integers, results = buffers["records"][: frame.record_count].T.tolist()
+            return Batch(start + tested, integers, results, self._reasons)
 
         return run
 

@@ -30,10 +30,9 @@ from zlb.kernels.functions.numba_prospects import (
     is_seeded,
     list_narrow_integers,
     list_outside,
-    name_random_function,
 )
 from zlb.kernels.functions.numba_rewriter import LEAVE_TO_PYTHON, Rewriter
-from zlb.kernels.functions.references import is_library
+from zlb.kernels.functions.references import is_library, name_random_function
 from zlb.kernels.hashes.codegen import compile_cache
 
 LOOP = """
@@ -84,7 +83,7 @@ class NumbaLoop:
 
     def __init__(self, function: FunctionType, definition: ast.FunctionDef, values: Sequence[object]) -> None:
         place = Place(function.__code__.co_filename, definition.lineno)
-        self.reasons: Sequence[Reason] = [Reason(Cause.UNUSUAL, "integers of more than 64 bits", place)]
+        self._reasons = [Reason(Cause.UNUSUAL, "integers of more than 64 bits", place)]
         self._values = values
         self._outside = list_outside(function, definition)
         self._names = [argument.arg for argument in definition.args.args]
@@ -113,7 +112,8 @@ class NumbaLoop:
                     )
                     with suppress(NumbaRefused):  # it can then only go on as it is
                         self._find = self._compile([guarded])
-            return Batch(start + tested, *records[:count].T.tolist())
+            integers, results = records[:count].T.tolist()
+            return Batch(start + tested, integers, results, self._reasons)
 
         return run
 

@@ -7,12 +7,12 @@ import builtins
 import random
 import sys
 from collections.abc import Mapping
-from types import BuiltinMethodType, FunctionType, MethodType, ModuleType
+from types import FunctionType, ModuleType
 
 import numpy as np
 
 from zlb.kernels.functions.compiler.scopes import list_variables
-from zlb.kernels.functions.references import is_library, list_reached, read_closure
+from zlb.kernels.functions.references import is_library, list_reached, name_random_function, read_closure
 
 KNOWN_TO_NUMBA = {
     *(
@@ -78,12 +78,6 @@ def is_hopeless(function: FunctionType, definition: ast.FunctionDef) -> bool:
 def is_seeded(function: FunctionType) -> bool:
     """Return whether a kernel or one of its helpers names `random.seed`."""
     return "seed" in map(name_random_function, list_reached(function))
-
-
-def name_random_function(value: object) -> str | None:
-    """Return the name of a function of the module `random`; None for any other value."""
-    is_method = isinstance(value, MethodType | BuiltinMethodType)
-    return value.__name__ if is_method and value.__self__ is random.seed.__self__ else None  # type: ignore[attr-defined]
 
 
 def _can_replace_random(

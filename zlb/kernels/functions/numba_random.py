@@ -1,6 +1,6 @@
-"""The functions of `random` for numba, with the numbers that Python draws from a seed. numba's own draws others.
+"""The functions of `random` for a kernel that needs numba for something else. numba's own would draw other numbers.
 
-Each takes the state of a Mersenne Twister first. They raise for whatever they do not cover, such as a draw before the
+Each takes the state of `compiler/twister.py` first. They raise for whatever they do not cover, such as a draw before the
 seed, so that Python computes that integer. Importing this module imports numba.
 """
 
@@ -11,14 +11,14 @@ from typing import Any
 import numba
 import numpy as np
 from numba import njit, types
-from numba.extending import overload
+from numba.extending import overload, register_jitable
 
+from zlb.kernels.functions.compiler import twister
+from zlb.kernels.functions.compiler.twister import MASK, WORDS
 from zlb.kernels.functions.numba_arithmetic import add, is_beyond, multiply, subtract
 
-WORDS, OFFSET, MASK = 624, 397, 0xFFFFFFFF
-"""A state has `WORDS` words, and then the place of the next one, which is negative until the seed."""
-INITIAL = np.random.RandomState(19650218).get_state()[1].astype(np.int64)  # type: ignore[index]
-"""The state into which Python mixes a seed."""
+for shared in twister.mix, twister.fill_state, twister.draw_word, twister.draw_fraction, twister.draw_bits:
+    register_jitable(shared)
 
 
 def _require_integer(number: Any) -> Any:
@@ -47,42 +47,19 @@ def make_state() -> Any:
 def seed(state: Any, a: Any) -> None:
     number = _require_integer(a)
     size = number if number >= 0 else subtract(0, number)
-    low, high = size & MASK, size >> 32
-    addends = low, (high + 1 if high else low)
-    word = INITIAL[0]
-    for at in range(1, WORDS):
-        word = ((INITIAL[at] ^ (word ^ word >> 30) * 1664525) + addends[(at - 1) & 1]) & MASK
-        state[at] = word
-    word = ((state[1] ^ (word ^ word >> 30) * 1664525) + addends[1]) & MASK
-    state[1] = word
-    for at in range(2, WORDS):
-        word = ((state[at] ^ (word ^ word >> 30) * 1566083941) - at) & MASK
-        state[at] = word
-    state[1] = ((state[1] ^ (word ^ word >> 30) * 1566083941) - 1) & MASK
-    state[0], state[WORDS] = 0x80000000, 0
+    twister.fill_state(state, size & MASK, size >> 32)
 
 
 @njit
-def _draw_word(state: Any) -> Any:
-    """Renew only the word that is drawn, since most kernels draw few after each seed."""
-    at = state[WORDS]
-    if at < 0:
+def _require_seed(state: Any) -> Any:
+    if state[WORDS] < 0:
         raise ValueError("no seed")
-    following = (at + 1) % WORDS
-    joined = state[at] & 0x80000000 | state[following] & 0x7FFFFFFF
-    word = state[(at + OFFSET) % WORDS] ^ joined >> 1 ^ (joined & 1) * 0x9908B0DF
-    state[at], state[WORDS] = word, following
-    word ^= word >> 11
-    word ^= word << 7 & 0x9D2C5680
-    word ^= word << 15 & 0xEFC60000
-    return word ^ word >> 18
+    return state
 
 
 @njit
 def random(state: Any) -> Any:
-    high = _draw_word(state) >> 5
-    low = _draw_word(state) >> 6
-    return (high << 26 | low) / 2.0**53
+    return twister.draw_fraction(_require_seed(state))
 
 
 @njit
@@ -95,10 +72,7 @@ def getrandbits(state: Any, k: Any) -> Any:
     bits = _require_integer(k)
     if not 0 < bits < 64:
         raise OverflowError("no bits, or too many")
-    if bits <= 32:
-        return _draw_word(state) >> 32 - bits
-    low = _draw_word(state)
-    return _draw_word(state) >> 64 - bits << 32 | low
+    return twister.draw_bits(_require_seed(state), bits)
 
 
 @njit

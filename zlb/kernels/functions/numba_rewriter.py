@@ -7,7 +7,8 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
-from zlb.kernels.functions.numba_prospects import look_up, name_random_function
+from zlb.kernels.functions.numba_prospects import look_up
+from zlb.kernels.functions.references import name_random_function
 
 LEAVE_TO_PYTHON = ast.Return(ast.Constant(-1))
 OPERATORS: dict[type[ast.operator], str] = {

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import dis
+import random
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from types import CodeType, FunctionType, ModuleType
+from types import BuiltinMethodType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 from zlb.kernels.functions.user_function import UserFunction
@@ -56,6 +57,12 @@ def is_library(module_name: object) -> bool:
     return package in sys.stdlib_module_names or package in ("numpy", "numba")
 
 
+def name_random_function(value: object) -> str | None:
+    """Return the name of a function of the module `random`; None for any other value."""
+    is_method = isinstance(value, MethodType | BuiltinMethodType)
+    return value.__name__ if is_method and value.__self__ is random.seed.__self__ else None  # type: ignore[attr-defined]
+
+
 def list_reached(function: object) -> list[Any]:
     """Return a function and the values that it names, and so on for the user's functions among them."""
     return list({id(value): value for _, value in _walk(function)}.values())
@@ -97,12 +104,35 @@ def _list_members(name: str, value: Any, attributes: frozenset[str]) -> list[Ref
         closure = [Reference(*variable) for variable in read_closure(value).items()]
         defaults = [Reference(name, default) for default in value.__defaults__ or ()]
         return [*_select(value.__globals__, attributes), *closure, *defaults]
-    if issubclass(kind, ModuleType | type):
+    if kind is MethodType:
+        return [Reference(name, value.__func__), Reference(name, value.__self__)]
+    if issubclass(kind, ModuleType):
         return _select(vars(value), attributes)
-    if not is_library(kind.__module__):
-        with suppress(AttributeError):
-            return _select(object.__getattribute__(value, "__dict__"), attributes)
-    return []
+    if issubclass(kind, type):
+        methods, attributes = _list_methods(value, attributes)
+        return [*methods, *_select(vars(value), attributes)]
+    if is_library(kind.__module__):
+        return []
+    methods, attributes = _list_methods(kind, attributes)
+    with suppress(AttributeError):
+        return [*methods, *_select(object.__getattribute__(value, "__dict__"), attributes)]
+    return methods
+
+
+def _list_methods(kind: type, attributes: frozenset[str]) -> tuple[list[Reference], frozenset[str]]:
+    """Return the methods of the user's class, and the attributes together with those that the methods name.
+
+    An installed package is left out: its files are wherever it runs, and its methods lead to thousands of others.
+    """
+    methods = []
+    for base in kind.__mro__:
+        for name, member in () if is_library(base.__module__) else list(vars(base).items()):
+            function = member.fget if type(member) is property else member
+            function = function.__func__ if type(function) in (staticmethod, classmethod) else function
+            if type(function) is FunctionType and "-packages" not in function.__code__.co_filename:
+                methods.append(Reference(name, function))
+    names = (name for _, method in methods for code in _list_code(method.__code__) for name in code.co_names)
+    return methods, attributes.union(names)
 
 
 def _select(variables: Mapping[str, Any], names: frozenset[str]) -> list[Reference]:

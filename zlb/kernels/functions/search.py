@@ -61,7 +61,7 @@ class FunctionSearch:
                 start = self._finish_batch(batch, flag, hits, hits_max)
                 finishing_ns = perf_counter_ns() - began_ns
             self._choice.account(
-                loop, loop.reasons[-1 - result] if result else None, compiled_ns, finishing_ns
+                loop, batch.reasons[-1 - result] if result else None, compiled_ns, finishing_ns
             )
             records_max = max(
                 1, min(RECORDS_MAX, 2 * records_max, records_max * TURN_NS // (finishing_ns + 1))

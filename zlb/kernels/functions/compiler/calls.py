@@ -7,16 +7,18 @@ import inspect
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
 from inspect import Parameter
-from types import FunctionType
+from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
-from zlb.kernels.functions.compiler import intrinsics, library
+from zlb.kernels.functions.compiler import intrinsics, objects, twister
 from zlb.kernels.functions.compiler.constants import lift
 from zlb.kernels.functions.compiler.expressions import NO_KEYWORDS
-from zlb.kernels.functions.compiler.flow import Flow
-from zlb.kernels.functions.compiler.scopes import Scope, list_own_nodes, list_variables
+from zlb.kernels.functions.compiler.flow import HEAP, Flow, Variable
+from zlb.kernels.functions.compiler.scopes import Scope, is_written_here, list_own_nodes, list_variables
 from zlb.kernels.functions.compiler.statements import Statements
 from zlb.kernels.functions.compiler.values import (
+    NONE,
+    UNBOUND,
     Closure,
     Generator,
     Known,
@@ -26,12 +28,13 @@ from zlb.kernels.functions.compiler.values import (
     require_data,
     split_record,
 )
-from zlb.kernels.functions.references import is_library
+from zlb.kernels.functions.references import is_library, name_random_function
 from zlb.kernels.functions.sources import Definition, find_definition
 from zlb.kernels.functions.user_function import UserFunction
 
 SITE_LENGTH_MAX = 100
 """Limits the depth of calls. The library calls itself for nested sequences, which may contain themselves."""
+GENERATOR: Variable = HEAP, "random"
 NO_SOURCE = "a function whose source cannot be read, or has changed since its import"
 
 
@@ -85,17 +88,62 @@ class Calls:
         function = callee.constant if isinstance(callee.type, Known) else None
         translation = intrinsics.find_function(function)
         if translation is None:
-            function = function.function if isinstance(function, UserFunction) else function
-            if not isinstance(function, FunctionType) or is_library(function.__globals__.get("__name__")):
-                self._flow.give_up(text)
-            return self._call_function(text, function, arguments, keywords)
-        if getattr(translation, "__module__", None) == library.__name__:
+            return self._call_object(text, function, arguments, keywords)
+        if folded := intrinsics.fold_call(self._flow, function, arguments, keywords):
+            return folded
+        if isinstance(translation, type):
+            return self._construct(text, translation, arguments, keywords)
+        if is_written_here(translation):
             return self._call_function(text, translation, arguments, keywords)
         try:
             _read_signature(translation).bind(self._flow, *arguments, **keywords)
         except TypeError:
             self._flow.give_up(f"{text} with these arguments")
         return self._flow.dispatch(partial(translation, self._flow, **keywords), *arguments)
+
+    def _call_object(
+        self, text: str, callee: Any, arguments: Sequence[Value], keywords: dict[str, Value]
+    ) -> Value:
+        """Call something that has no translation of its own."""
+        if name := name_random_function(callee):
+            return self._draw(text, name, arguments, keywords)
+        if objects.is_plain(callee):
+            return self._construct(text, callee, arguments, keywords)
+        if type(callee) is MethodType:
+            callee, arguments = callee.__func__, [lift(self._flow, callee.__self__), *arguments]
+        function = callee.function if isinstance(callee, UserFunction) else callee
+        if not isinstance(function, FunctionType) or is_library(function.__globals__.get("__name__")):
+            self._flow.give_up(text)
+        return self._call_function(text, function, arguments, keywords)
+
+    def _construct(
+        self, text: str, kind: type, arguments: Sequence[Value], keywords: dict[str, Value]
+    ) -> Value:
+        flow, initialise = self._flow, inspect.getattr_static(kind, "__init__")
+        instance = objects.create(flow, kind)
+        if initialise is object.__init__ and not arguments and not keywords:
+            return instance
+        if type(initialise) is not FunctionType:
+            flow.give_up(text)
+        if self._call_function(text, initialise, [instance, *arguments], keywords) != NONE:
+            flow.give_up(f"{text}, whose `__init__` returns something")
+        return instance
+
+    def _draw(self, text: str, name: str, arguments: Sequence[Value], keywords: dict[str, Value]) -> Value:
+        """Call a function of the module `random`. Its generator is made by an integer's first seed."""
+        flow, method = self._flow, vars(twister.Random).get(name)
+
+        def call_method(generator: Value) -> Value:
+            if generator != UNBOUND and method is not None:
+                return self._call_function(text, method, [generator, *arguments], keywords)
+            if name != "seed" or keywords.keys() - {"a"}:
+                flow.give_up(f"{text} before a seed" if method else text)
+            flow.variables[GENERATOR] = self._construct(
+                text, twister.Random, [*arguments, *keywords.values()], {}
+            )
+            return NONE
+
+        return flow.dispatch(call_method, flow.variables.get(GENERATOR, UNBOUND))
 
     def _call_function(
         self, text: str, function: Any, arguments: Sequence[Value], keywords: dict[str, Value]

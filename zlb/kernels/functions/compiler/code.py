@@ -29,6 +29,12 @@ class Cause(Enum):
 
     OVERFLOW = auto()
     """It needs all bits of a value that is cut."""
+    LENGTH = auto()
+    """A text has outgrown its registers."""
+    TEXT = auto()
+    """It has reached text, a hash or a seed, which the first code leaves out because they take long to compile."""
+    BUDGET = auto()
+    """Its vector has looped for so long that an integer in it may never end."""
     MEMORY = auto()
     """Its lists and arrays exceed the arena."""
     UNSUPPORTED = auto()
@@ -73,26 +79,26 @@ class Code:
         self.place = place
         self.site: Site = ()
         self.reasons: dict[Reason, int] = {}
-        self.declarations: dict[str, None] = {}
         self.iterations = 1.0
         """How often the current instruction runs for one integer, at most."""
         self.cost = 0.0
         """The instructions that may run for one integer; infinite after a loop whose length is not constant."""
         self.cost_at_branch: float | None = None
         """`cost` at the first branch that depends on the integer. A vector would have to run both sides."""
-        self._blocks: list[Block] = []
-        self._count = 0
+        self.blocks: list[Block] = []
+        self.size = 0
+        """The number of SSA registers."""
         self.block = self.add_block()
 
     def add_block(self) -> Block:
-        self._blocks.append(Block(f"b{len(self._blocks)}"))
-        return self._blocks[-1]
+        self.blocks.append(Block(f"b{len(self.blocks)}"))
+        return self.blocks[-1]
 
     def name_register(self) -> str:
-        self._count += 1
-        if self._count > INSTRUCTIONS_MAX:
+        self.size += 1
+        if self.size > INSTRUCTIONS_MAX:
             raise Untranslatable("so much code")
-        return f"%v{self._count}"
+        return f"%v{self.size}"
 
     def emit(self, instruction: str) -> str:
         """Append an instruction, and return the register of its result."""
@@ -107,7 +113,6 @@ class Code:
 
     def call(self, name: str, result: str, *arguments: tuple[str, str]) -> str:
         """Call one of LLVM's intrinsic functions. Each argument is a type and a register."""
-        self.declarations[f"declare {result} @{name}({', '.join(kind for kind, _ in arguments)})"] = None
         instruction = f"call {result} @{name}({', '.join(map(' '.join, arguments))})"
         if result != "void":
             return self.emit(instruction)
@@ -168,7 +173,11 @@ class Code:
         return True
 
     def format_body(self) -> str:
-        return "\n".join("\n  ".join([f"{block.label}:", *block.lines]) for block in self._blocks)
+        return "\n".join("\n  ".join([f"{block.label}:", *block.lines]) for block in self.blocks)
+
+    def encode(self, reason: Reason) -> int:
+        """Return the result that stands for a reason."""
+        return -1 - self.reasons.setdefault(reason, len(self.reasons))
 
     def _format_return(self, reason: Reason) -> str:
-        return f"ret i64 {-1 - self.reasons.setdefault(reason, len(self.reasons))}"
+        return f"ret i64 {self.encode(reason)}"

@@ -17,12 +17,15 @@ from zlb.kernels.functions.compiler.values import (
     Float,
     Int,
     Known,
+    Text,
     Value,
     count_bits,
     find_limits,
+    is_spellable,
     make_float,
     make_int,
     make_record,
+    mask_codes,
 )
 
 NUMPY_INTEGERS = frozenset(np.dtype(code).type for code in np.typecodes["AllInteger"])
@@ -34,6 +37,8 @@ COPIED_BYTES_MAX = 1 << 24
 """Compiled code must see all globals as they were at one moment, although Python may fill a table on first use. Only a
 larger array is shared with Python, to save the memory."""
 DIMENSIONS_MAX = 8
+TABLE_TEXT_MAX = 128
+"""The bytes of the longest text in a table. All items take as much room."""
 RECORD_MAX = 64
 """A list of mixed types is translated item by item, up to this length."""
 
@@ -78,7 +83,7 @@ def open_constant(flow: Flow, constant: Any) -> Value:
     if kind not in ROW_KINDS:
         flow.give_up(f"an array of {constant.dtype} with {constant.ndim} dimensions")
     if len(constant) > RECORD_MAX:
-        flow.give_up(f"a long {kind.__name__} of anything but numbers of one type")
+        flow.give_up(f"a long {kind.__name__} of anything but numbers or short texts of one type")
     return make_record([lift(flow, item) for item in constant], kind)
 
 
@@ -97,15 +102,15 @@ def describe_item(kind: type) -> Int | Float:
     return Float(kind) if kind in FLOAT_KINDS else Int(*find_limits(kind), kind)
 
 
-def _sort_entries(flow: Flow, keyed: Value) -> tuple[list[int], list[Any]]:
+def _sort_entries(flow: Flow, keyed: Value) -> tuple[list[Any], list[Any]]:
     entries = _convert_once(flow, keyed.constant, _split_entries)
     if entries is None:
-        flow.give_up(f"a {keyed.type.kind.__name__} whose keys are not all integers")
+        flow.give_up(f"a {keyed.type.kind.__name__} whose keys are not all integers or all text")
     return entries
 
 
-def _split_entries(keyed: Any) -> tuple[list[int], list[Any]] | None:
-    if not set(map(type, keyed)) <= {int}:
+def _split_entries(keyed: Any) -> tuple[list[Any], list[Any]] | None:
+    if set(map(type, keyed)) not in (set(), {int}, {str}, {bytes}):
         return None
     keys = sorted(keyed)
     return keys, [keyed[key] for key in keys] if isinstance(keyed, dict) else []
@@ -136,6 +141,8 @@ def _pack_rows(whole: Any) -> Table | None:
     if isinstance(whole, bytes | bytearray):
         size = Int(len(whole), len(whole))
         return Table(np.frombuffer(bytes(whole), np.uint8), Array((type(whole),), Int(0, 255), 8, (size,)))
+    if texts := _pack_texts(whole):
+        return texts
     kinds: list[type] = []
     shape, items = [], [whole]
     while len(found := set(map(type, items))) == 1 and (kind := found.pop()) in ROW_KINDS:
@@ -154,6 +161,21 @@ def _pack_rows(whole: Any) -> Table | None:
         return None
     bits = next(size for size in (8, 16, 32, item.width) if count_bits(item.lo, item.hi) <= size)
     return Table(_pack_integers(items, bits, item.lo < 0), Array(tuple(kinds), item, bits, tuple(shape)))
+
+
+def _pack_texts(texts: Any) -> Table | None:
+    """Copy strings, or bytes of different lengths. Each row has the parts of a `Text`."""
+    kinds = set(map(type, texts))
+    if kinds not in ({str}, {bytes}) or not all(map(is_spellable, texts)):
+        return None
+    rows = [text.encode() if type(text) is str else text for text in texts]
+    sizes = np.array(list(map(len, rows)), "<u4")
+    item = Text(kinds.pop(), int(sizes.min()), int(sizes.max()), mask_codes(b"".join(rows)))
+    if (item.kind is bytes and item.lo == item.hi) or not 0 < item.hi <= TABLE_TEXT_MAX:
+        return None
+    words = np.array(rows, f"S{4 * item.words}").view("<u4").reshape(len(rows), -1)
+    memory = np.ascontiguousarray(np.column_stack([words, sizes])[:, : len(item.layout)])
+    return Table(memory, Array((type(texts),), item, 32 * len(item.layout), (Int(len(rows), len(rows)),)))
 
 
 def _pack_integers(items: list[Any], bits: int, is_signed: bool) -> Any:

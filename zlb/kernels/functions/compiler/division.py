@@ -67,7 +67,6 @@ define internal {i64, i64} @divide_half(i64 %rest, i64 %digit, i64 %divisor) alw
   ret {i64, i64} %pair
 }
 """
-PORTABLE_DECLARATIONS = ("declare i64 @llvm.ctlz.i64(i64, i1)", "declare i64 @llvm.fshl.i64(i64, i64, i64)")
 
 
 def replace_runtime_divisions(module: str) -> str:
@@ -119,7 +118,9 @@ def _divide_by_positive(flow: Flow, a: Value, b: Value) -> Value:
     if a.bounds.lo < 0:  # for a negative a, a // b == ~(~a // b) and a % b == b + ~(~a % b)
         sign = flow.emit(f"ashr {kind} {dividend}, {width - 1}")
         dividend = flow.emit(f"xor {kind} {dividend}, {sign}")
-    if width == WORD:
+    if flow.findings.plan.has_text and b.bounds.lo == b.bounds.hi < 2**32 and a.bounds.lo >= 0:
+        quotient, remainder = _divide_by_half(flow, dividend, width, a.bounds.hi, b.bounds.lo)
+    elif width == WORD:
         quotient, remainder = (flow.emit(f"{name} i64 {dividend}, {divisor}") for name in ("udiv", "urem"))
     elif b.bounds.width == WORD:
         quotient, remainder = _divide_by_word(flow, dividend, width, b.parts[0])
@@ -133,6 +134,25 @@ def _divide_by_positive(flow: Flow, a: Value, b: Value) -> Value:
     top = b.bounds.hi - 1 if a.bounds.lo < 0 else min(b.bounds.hi - 1, a.bounds.hi)
     halves = (quotient, Int(min(corners), max(corners))), (remainder, Int(0, top))
     return make_record([narrow_bits(flow, bits, width, result) for bits, result in halves])
+
+
+def _divide_by_half(flow: Flow, dividend: str, width: int, most: int, divisor: int) -> tuple[str, str]:
+    """Divide by a constant of 32 bits, with instructions that vectors have. Those of 32 bits are four times as fast."""
+    kind, zeros = f"i{width}", (divisor & -divisor).bit_length() - 1
+    if width == WORD and most >> zeros < 2**32:
+        half = flow.emit(f"trunc i64 {flow.emit(f'lshr i64 {dividend}, {zeros}')} to i32")
+        quotient = flow.emit(f"zext i32 {flow.emit(f'udiv i32 {half}, {divisor >> zeros}')} to i64")
+        return quotient, flow.emit(f"sub i64 {dividend}, {flow.emit(f'mul i64 {quotient}, {divisor}')}")
+    if width == WORD:
+        return flow.emit(f"udiv i64 {dividend}, {divisor}"), flow.emit(f"urem i64 {dividend}, {divisor}")
+    quotient, rest = "0", "0"
+    for at in reversed(range(0, most.bit_length(), 32)):
+        half = flow.emit(f"and i64 {_read_word(flow, dividend, width, at)}, {2**32 - 1}")
+        pair = flow.emit(f"or i64 {flow.emit(f'shl i64 {rest}, 32')}, {half}")
+        digit, rest = (flow.emit(f"{name} i64 {pair}, {divisor}") for name in ("udiv", "urem"))
+        placed = flow.emit(f"shl {kind} {flow.emit(f'zext i64 {digit} to {kind}')}, {at}")
+        quotient = flow.emit(f"or {kind} {quotient}, {placed}")
+    return quotient, flow.emit(f"zext i64 {rest} to {kind}")
 
 
 def _divide_by_word(flow: Flow, dividend: str, width: int, divisor: str) -> tuple[str, str]:

@@ -11,19 +11,22 @@ from typing import Any
 from zlb.kernels.functions.compiler import (
     integers,
     intrinsics,
-    library,
     memory,
     numbers,
+    objects,
     operators,
     sequences,
 )
 from zlb.kernels.functions.compiler.code import PathEnded
 from zlb.kernels.functions.compiler.constants import lift
 from zlb.kernels.functions.compiler.scopes import Scope
+from zlb.kernels.functions.compiler.text import formats
+from zlb.kernels.functions.compiler.text import library as text_library
 from zlb.kernels.functions.compiler.values import (
     NONE,
     Closure,
     Generator,
+    Instance,
     Known,
     Record,
     Value,
@@ -109,9 +112,15 @@ class Expressions:
                 self.scope.enter(node)
                 return memory.make_list(self.flow, values)
             case ast.Subscript(owner, ast.Slice(lower, upper, step)):
-                values = self._each(owner, lower, upper, step)
+                whole, *bounds = self._each(owner, lower, upper, step)
                 self.scope.enter(node)
-                return self.flow.inline(library.take_slice, *values)
+                return self.flow.dispatch(lambda one: sequences.take_slice(self.flow, one, *bounds), whole)
+            case ast.JoinedStr() | ast.FormattedValue():
+                return self._format(node)
+            case ast.Set() | ast.SetComp():
+                members = self._evaluate_items(node)
+                self.scope.enter(node)
+                return self.flow.inline(text_library.make_set, members)
             case ast.Subscript(owner, key):
                 return self.apply(node, sequences.get_item, *self._each(owner, key))
             case ast.Attribute(owner, name):
@@ -159,8 +168,14 @@ class Expressions:
                     self.assign(one, item)
             case ast.Subscript(owner, key):
                 self.store_item(target, self.evaluate(owner), self.evaluate(key), value)
+            case ast.Attribute(owner, name):
+                self.store_attribute(target, name, self.evaluate(owner), value)
             case _:
                 self.flow.give_up(f"an assignment to {quote(target)}")
+
+    def store_attribute(self, target: ast.expr, name: str, owner: Value, value: Value) -> None:
+        self.scope.enter(target)
+        self.flow.dispatch(partial(objects.store, self.flow, name, value=value), owner)
 
     def store_item(self, target: ast.expr, owner: Value, key: Value, item: Value) -> None:
         self.scope.enter(target)
@@ -182,6 +197,26 @@ class Expressions:
 
     def _each(self, *nodes: ast.expr | None) -> list[Value]:
         return [NONE if node is None else self.evaluate(node) for node in nodes]
+
+    def _format(self, node: ast.JoinedStr | ast.FormattedValue) -> Value:
+        if isinstance(node, ast.JoinedStr):
+            text = formats.EMPTY
+            for piece in node.values:
+                text = self.apply(node, operators.compute, "add", text, self.evaluate(piece))
+            return text
+        value = self.evaluate(node.value)
+        specification = formats.EMPTY if node.format_spec is None else self.evaluate(node.format_spec)
+        if node.conversion >= 0:
+            self.scope.enter(node)
+            value = self.flow.dispatch(partial(formats.convert, chr(node.conversion), self.flow), value)
+        return self.apply(node, formats.format_value, value, specification)
+
+    def _evaluate_items(self, node: ast.expr) -> Value:
+        """Evaluate a display or a comprehension that is consumed at once, and so needs no memory."""
+        if isinstance(node, ast.ListComp | ast.SetComp):
+            return self._make_generator(node)
+        assert isinstance(node, ast.List | ast.Set)
+        return make_record(self._spread(node.elts, self.evaluate), list)
 
     def _evaluate_truth(self, node: ast.expr) -> Value:
         return integers.make_bool(self.flow, self.test(node))
@@ -236,7 +271,7 @@ class Expressions:
     def _evaluate_call(self, node: ast.Call) -> Value:
         match node:
             case ast.Call(ast.Attribute(ast.Call(inner, [number], []), "count"), [ast.Constant("1")], []):
-                if self.evaluate(inner) == Value(Known(bin)):
+                if isinstance(inner, ast.Name) and self.evaluate(inner) == Value(Known(bin)):
                     whole = self.apply(node, numbers.read_index, self.evaluate(number))
                     return integers.count_ones(self.flow, whole)
         if isinstance(node.func, ast.Attribute):
@@ -246,12 +281,19 @@ class Expressions:
         return self._call_with_arguments(node, self.evaluate(node.func))
 
     def _call_member(self, node: ast.Call, name: str, owner: Value) -> Value:
-        if (method := intrinsics.find_method(owner, name)) is not None:
-            return self._call_with_arguments(node, Value(Known(intrinsics.Method(method))), owner)
-        return self._call_with_arguments(node, self.apply(node.func, intrinsics.get_attribute, name, owner))
+        self.scope.enter(node.func)
+        member = intrinsics.find_method(owner, name)
+        if member is None and not isinstance(owner.type, Known | Instance):
+            self.flow.give_up(f"the method `{name}` of a {owner.type.kind.__name__}")
+        member = member or objects.look_up(self.flow, name, owner)
+        return self._call_with_arguments(node, member.value, *member.bound)
 
     def _call_with_arguments(self, node: ast.Call, function: Value, *leading: Value) -> Value:
-        arguments = [*leading, *self._spread(node.args, self.evaluate_iterable)]
+        is_list = len(node.args) == 1 and isinstance(node.args[0], ast.List | ast.ListComp)
+        if is_list and not node.keywords and intrinsics.is_consumer(function):
+            arguments = [*leading, self._evaluate_items(node.args[0])]
+        else:
+            arguments = [*leading, *self._spread(node.args, self.evaluate_iterable)]
         keywords = {}
         for keyword in node.keywords:
             value = self.evaluate(keyword.value)
@@ -262,7 +304,7 @@ class Expressions:
         self.scope.enter(node)
         return self.flow.dispatch(partial(self._call, quote(node.func), arguments, keywords), function)
 
-    def _make_generator(self, node: ast.GeneratorExp | ast.ListComp) -> Value:
+    def _make_generator(self, node: ast.GeneratorExp | ast.ListComp | ast.SetComp) -> Value:
         first = self.evaluate_iterable(node.generators[0].iter)
         targets = [one for clause in node.generators for one in ast.walk(clause.target)]
         names = frozenset(

@@ -22,7 +22,7 @@ from zlb.kernels.functions.compiler.values import (
     make_int,
     read_constant,
 )
-from zlb.kernels.hashes.codegen.cpu_variants import detect_features
+from zlb.kernels.hashes.codegen.cpu_variants import CpuVariant, detect_features
 
 EXACT_MAX = 2**53
 """Up to here every integer is a float, too."""
@@ -132,7 +132,7 @@ def raise_to(flow: Flow, base: Value, exponent: Value, kind: type) -> Value:
     way if the exact result is almost a tie, so it is still called then.
     """
     constant, by_pow = read_constant(exponent), partial(call_c, flow, "pow", base, exponent, kind=kind)
-    if constant not in (2, 0.5) or not _has_fma() or not _is_pow_accurate():
+    if constant not in (2, 0.5) or not _has_fma(flow.findings.plan.variant) or not _is_pow_accurate():
         return by_pow()
     x = to_double(flow, base)
     if constant == 2:
@@ -155,7 +155,7 @@ def raise_to(flow: Flow, base: Value, exponent: Value, kind: type) -> Value:
 def fmod(flow: Flow, a: Value, b: Value) -> Value:
     """Return `math.fmod(a, b)`. With the right quotient, a fused multiply-add is exact, and ten times as fast."""
     by_fmod = partial(call_c, flow, "fmod", a, b)
-    if not _has_fma():
+    if not _has_fma(flow.findings.plan.variant):
         return by_fmod()
     x, y = to_double(flow, a), to_double(flow, b)
     size, step = find_magnitude(flow, x), find_magnitude(flow, y)
@@ -178,8 +178,10 @@ def _measure_square_error(flow: Flow, root: str, square: str) -> str:
 
 
 @cache
-def _has_fma() -> bool:
+def _has_fma(variant: CpuVariant) -> bool:
     """Without that instruction, LLVM would call a function that is not linked."""
+    if variant.cpu:
+        return "fma" in variant.needs
     return platform.machine() in ("aarch64", "arm64") or detect_features().get("fma", False)
 
 

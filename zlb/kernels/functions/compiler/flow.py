@@ -7,20 +7,27 @@ that does not fit them makes this pass stale.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial, reduce
 from typing import Any, NamedTuple, NoReturn
 
-from zlb.kernels.functions.compiler.code import FALSE, TRUE, Block, Code, PathEnded, Place
+from zlb.kernels.functions.compiler.code import FALSE, TRUE, Block, Cause, Code, PathEnded, Place
+from zlb.kernels.functions.compiler.plans import Plan
+from zlb.kernels.functions.compiler.routines import Routine
 from zlb.kernels.functions.compiler.values import (
     NONE,
     UNBOUND,
+    WORD,
+    WORD_MAX,
     Int,
+    Known,
+    Letters,
     List,
     Record,
     Site,
+    Text,
     Type,
     Union,
     Unsettled,
@@ -28,12 +35,17 @@ from zlb.kernels.functions.compiler.values import (
     join,
     list_options,
     make_record,
+    make_text,
     split_parts,
     split_record,
 )
 
-Variable = tuple[Site, str]
+Variable = tuple[Site, Hashable]
 """The call that it belongs to, and its name."""
+HEAP: Site = ()
+"""Stands for a call that never ends. Its variables are the attributes of objects."""
+SERIAL: Variable = HEAP, "serial"
+"""The number of the latest object."""
 GROWN_RECORDS_MAX = 5
 """The tuples within a variable whose type still grows. Each pass over such a loop takes longer than the one before."""
 UNROLLING = "!0"
@@ -44,10 +56,11 @@ UNROLLING = "!0"
 class Findings:
     """What the passes of one translation have learnt so far."""
 
-    widths: Mapping[Site, int]
-    """The bits of the operations that get more than a word. They are given, and do not change."""
+    plan: Plan
     carried: dict[Site, dict[Variable, Type]] = field(default_factory=dict)
     """For each loop, the types of the variables that it changes."""
+    lengths: dict[tuple[Site, Variable, type], int] = field(default_factory=dict)
+    """For each text that grows in a loop, the bytes that it may have."""
     used_widths: dict[Site, int] = field(default_factory=dict)
     """The bits of each operation that may overflow."""
     lists: dict[Site, List] = field(default_factory=dict)
@@ -76,17 +89,39 @@ class Flow(Code):
     """One pass over a kernel: its code, and the variables at the current point."""
 
     inline: Callable[..., Value]
-    """Translates a call of a function of `library.py`, given that function and its arguments."""
+    """Translates a call of a Python function, given that function and its arguments."""
 
     def __init__(self, place: Place, findings: Findings) -> None:
         super().__init__(place)
         self.findings = findings
-        self.variables: dict[Variable, Value] = {}
-        self.frames: frozenset[Site] = frozenset()
+        self.variables = {SERIAL: Value(Int(0, WORD_MAX), ("0",))}
+        self.frames = frozenset({HEAP})
         self.is_stale = False
         self.uses_arena = False
+        self.is_in_library = False
+        self.has_open_loop = False
+        """Whether one of the user's loops has no constant length, so that most lanes of a vector might idle."""
+        self.counts_digits = False
+        """Whether the length of some number's text varies."""
+        self.routines: dict[Routine, str] = {}
+        """The hash blocks that the code calls, with their names."""
+        self.routines_size = 0
+        self.assigned: dict[tuple[Place, str], Type] = {}
+        """The latest type that each line of the user's gives to a variable."""
         self.addresses: list[Any] = []
         """The arrays and C functions whose addresses the code gets, so that it does not depend on their contents."""
+
+    def require_text(self) -> None:
+        if not self.findings.plan.has_text:
+            self.give_up("text", Cause.TEXT)
+
+    def find_room(self) -> int:
+        """Return by how many bytes a text may grow at the current site. Like an overflow, a longer one widens that."""
+        width = self.findings.used_widths[self.site] = self.findings.plan.widths.get(self.site, WORD)
+        return width // 4
+
+    def give_up_if_longer(self, is_longer: str) -> None:
+        self.give_up_if(is_longer, "text that grows so long", Cause.LENGTH, frozenset({self.site}))
 
     def refer(self, target: object) -> str:
         """Return a register with the address of an array or of a C function."""
@@ -98,12 +133,12 @@ class Flow(Code):
     @contextmanager
     def entering(self, frame: Site) -> Iterator[None]:
         """Translate a call or a comprehension. Its variables exist only meanwhile."""
-        frames, site, place = self.frames, self.site, self.place
+        before = self.frames, self.site, self.place, self.is_in_library
         self.frames |= {frame}
         try:
             yield
         finally:
-            self.frames, self.site, self.place = frames, site, place
+            self.frames, self.site, self.place, self.is_in_library = before
             self.variables = {key: value for key, value in self.variables.items() if key[0] != frame}
 
     def add_label(self) -> Label:
@@ -197,7 +232,9 @@ class Flow(Code):
 
     def repeat(self, body: Callable[[str], None], iterations_max: int | None = None) -> NoReturn:
         """Translate an endless loop. `body` gets a register that counts its iterations, and leaves by a jump."""
-        carried = self.findings.carried.setdefault(self.site, {})
+        site = self.site
+        carried = self.findings.carried.setdefault(site, {})
+        self.has_open_loop |= iterations_max is None and not self.is_in_library
         entered = {key: self.variables.get(key, UNBOUND) for key in carried if key[0] in self.frames}
         for key, value in entered.items():
             carried[key] = join(carried[key], value.type)
@@ -223,6 +260,7 @@ class Flow(Code):
                 phis[register] = f"{kind} [{part}, %{before.label}]"
         if again.edges:
             self.arrive(again)
+            self.site = site
             self._check_carried(carried, at_head, entry)
             incoming = {count: self.emit(f"add nuw nsw i64 {count}, 1")}
             for key in () if self.is_stale else entry:
@@ -243,6 +281,11 @@ class Flow(Code):
         if isinstance(target, Record):
             pairs = zip(split_record(value), target.items, strict=True)
             return make_record([self.convert(item, wanted) for item, wanted in pairs], target.kind)
+        if isinstance(target, Letters):
+            text = Value(value.expect(Letters).text, value.parts)
+            return Value(target, self.convert(text, target.text).parts)
+        if isinstance(target, Text):
+            return self._convert_text(value, target)
         if isinstance(target, Int):
             cut = (read_cut(value),) if target.origins else ()
             return Value(target, (self.resize(value, target.width), *cut))
@@ -251,11 +294,23 @@ class Flow(Code):
     def resize(self, integer: Value, width: int) -> str:
         """Return the low bits of an integer, in a register of that width."""
         own, bits = integer.bounds.width, integer.parts[0]
+        if integer.bounds.lo == integer.bounds.hi and not integer.bounds.origins:
+            return str(integer.bounds.lo % 2**width)
         if own == width:
             return bits
         if own > width:
             return self.emit(f"trunc i{own} {bits} to i{width}")
         return self.emit(f"{'sext' if integer.bounds.lo < 0 else 'zext'} i{own} {bits} to i{width}")
+
+    def _convert_text(self, value: Value, target: Text) -> Value:
+        """Only at the end of a loop's body can the target be shorter: see `_limit_length`."""
+        text = make_text(value.constant) if isinstance(value.type, Known) else value
+        own = text.text
+        length = text.parts[-1] if own.lo < own.hi else str(own.lo)
+        if own.hi > target.hi:
+            self.give_up_if_longer(self.emit(f"icmp ugt i32 {length}, {target.hi}"))
+        row = (*text.parts[: own.words], *["0"] * target.words)[: target.words]
+        return Value(target, (*row, length) if target.lo < target.hi else row)
 
     def _convert_to_union(self, value: Value, target: Union) -> Value:
         is_union = isinstance(value.type, Union)
@@ -265,7 +320,7 @@ class Flow(Code):
         tag, parts = "", []
         for number, wanted in enumerate(target.options):
             if wanted.family not in given:
-                parts += ["zeroinitializer"] * len(wanted.layout)
+                parts += ["0" if kind.startswith("i") else "zeroinitializer" for kind in wanted.layout]
                 continue
             at, option = given[wanted.family]
             parts += self.convert(option, wanted).parts
@@ -280,12 +335,14 @@ class Flow(Code):
         rows = []
         for edge, value in zip(edges, values, strict=True):
             self.block = edge.block
-            rows.append([f"[{part}, %{edge.block.label}]" for part in self.convert(value, joined).parts])
+            rows.append(self.convert(value, joined).parts)
         self.block = target
-        columns = zip(joined.layout, *rows, strict=True)
-        return Value(
-            joined, tuple(self.emit(f"phi {kind} {', '.join(sources)}") for kind, *sources in columns)
-        )
+        parts = []
+        for kind, *column in zip(joined.layout, *rows, strict=True):
+            sources = (f"[{part}, %{edge.block.label}]" for part, edge in zip(column, edges, strict=True))
+            is_shared = len(set(column)) == 1  # so that a constant prefix of a text stays constant
+            parts.append(column[0] if is_shared else self.emit(f"phi {kind} {', '.join(sources)}"))
+        return Value(joined, tuple(parts))
 
     def _check_carried(
         self, carried: dict[Variable, Type], at_head: dict[Variable, Value], entry: dict[Variable, Value]
@@ -298,9 +355,25 @@ class Flow(Code):
             joined = join(first.type, value.type, widens=key in entry)
             if key in entry and _count_records(joined) > max(GROWN_RECORDS_MAX, _count_records(first.type)):
                 raise Unsettled("a tuple that grows in a loop")
+            if key in entry:
+                joined = self._limit_length(key, first.type, value.type, joined)
             if key not in entry or joined != first.type:
                 carried[key] = join(carried.get(key, joined), joined)
                 self.is_stale = True
+
+    def _limit_length(self, key: Variable, first: Type, last: Type, joined: Type) -> Type:
+        """A text that still grows in a loop gets more room once. Return `joined` with that length."""
+        before = {one.kind: one.hi for one in list_options(first) if isinstance(one, Text)}
+        after = {one.kind: one.hi for one in list_options(last) if isinstance(one, Text)}
+        options = list(list_options(joined))
+        for at, option in enumerate(options):
+            if isinstance(option, Text) and option.kind in before.keys() & after.keys():
+                old, new = before[option.kind], after[option.kind]
+                if new > old:
+                    wanted = max(new, (old + self.find_room()) // 4 * 4)
+                    hi = self.findings.lengths.setdefault((self.site, key, option.kind), wanted)
+                    options[at] = replace(option, hi=max(old, hi))
+        return options[0] if len(options) == 1 else Union(tuple(options))
 
 
 def _count_records(of: Type) -> int:

@@ -200,7 +200,7 @@ def _choose_range(flow: Flow, is_natural: bool, *operands: Value) -> tuple[int, 
 
     It is signed unless there is evidence for large numbers, as a variable of both sorts would need another word.
     """
-    own = flow.findings.widths.get(flow.site, WORD)
+    own = flow.findings.plan.widths.get(flow.site, WORD)
     width = min(WIDTH_MAX, max(own, *(one.bounds.width for one in operands)))
     has_top_bit = any(one.bounds.hi.bit_length() >= width for one in operands)
     if is_natural and all(one.bounds.lo >= 0 for one in operands) and (has_top_bit or width == own > WORD):

@@ -7,13 +7,13 @@ arguments' values, and emits instructions. Both have a signature that accepts no
 from __future__ import annotations
 
 import functools
-import inspect
 import itertools
 import math
 import operator
-from collections.abc import Callable
+import random
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from types import ModuleType, SimpleNamespace, UnionType
+from types import MethodDescriptorType, UnionType
 from typing import Any, NamedTuple, cast
 
 import numpy as np
@@ -24,9 +24,12 @@ from zlb.kernels.functions.compiler import (
     integers,
     library,
     memory,
+    modular,
     numbers,
+    objects,
     operators,
     sequences,
+    twister,
 )
 from zlb.kernels.functions.compiler.constants import (
     FLOAT_KINDS,
@@ -37,13 +40,18 @@ from zlb.kernels.functions.compiler.constants import (
 )
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.integers import ONE, ZERO
+from zlb.kernels.functions.compiler.objects import Member
+from zlb.kernels.functions.compiler.text import digits, letters, methods, strings
 from zlb.kernels.functions.compiler.values import (
+    NONE,
     WORD_MAX,
     Array,
+    Generator,
     Int,
     Known,
     List,
     Record,
+    SmallSet,
     Value,
     make_int,
     make_record,
@@ -58,18 +66,53 @@ DEFAULT_DTYPE = Value(Known(float))
 class Method(NamedTuple):
     """Stands for a method in a call. Its translation takes the owner as the first argument."""
 
-    translation: Translation
+    translation: Translation | None
+    original: Callable[..., Any] | None = None
+    """The method itself, if Python may call it with constants."""
 
 
 def find_function(function: object) -> Translation | None:
-    return function.translation if isinstance(function, Method) else _FUNCTIONS.get(id(function))
+    if isinstance(function, Method):
+        return function.translation or _refuse_method
+    return _FUNCTIONS.get(id(function))
 
 
-def find_method(owner: Value, name: str) -> Translation | None:
+def find_method(owner: Value, name: str) -> Member | None:
+    """Return a method of a built-in class."""
+    kind = owner.type.kind
     if isinstance(owner.type, List) and name in LIST_CHANGES:
-        return LIST_CHANGES[name]
-    kind = np.integer if owner.type.kind in NUMPY_INTEGERS else owner.type.kind
-    return METHODS.get((kind, name))
+        return _bind(Method(LIST_CHANGES[name]), owner)
+    if isinstance(owner.type, Known) and kind is type and (owner.constant, name) in methods.CLASS_METHODS:
+        return _bind(Method(methods.CLASS_METHODS[owner.constant, name], getattr(owner.constant, name)))
+    translation = METHODS.get((np.integer if kind in NUMPY_INTEGERS else kind, name))
+    is_constant = strings.is_text(owner) and strings.read_plain(owner) is not strings.VARYING
+    if is_constant and type(vars(kind).get(name)) is MethodDescriptorType and name not in methods.SIZED:
+        return _bind(Method(translation, vars(kind)[name]), owner)
+    return None if translation is None else _bind(Method(translation), owner)
+
+
+def is_consumer(function: Value) -> bool:
+    """Return whether a function only goes through its argument once, so that a list need not be made for it."""
+    return isinstance(function.type, Known) and find_function(function.constant) in methods.CONSUMERS
+
+
+def fold_call(
+    flow: Flow, function: object, arguments: Sequence[Value], keywords: Mapping[str, Value]
+) -> Value | None:
+    """Let Python compute a function of text, if its arguments are constants."""
+    if isinstance(function, Method):
+        function = function.original
+    elif not any(function is one for one in methods.FOLDED):
+        return None
+    return strings.fold(flow, function, *arguments, **keywords) if callable(function) else None
+
+
+def _bind(method: Method, *owner: Value) -> Member:
+    return Member(Value(Known(method)), owner)
+
+
+def _refuse_method(flow: Flow, owner: Value, /, *arguments: Value, **keywords: Value) -> Value:
+    flow.give_up(f"this method of a {owner.type.kind.__name__}")
 
 
 def get_attribute(flow: Flow, name: str, owner: Value) -> Value:
@@ -82,22 +125,23 @@ def get_attribute(flow: Flow, name: str, owner: Value) -> Value:
         if name == "size":
             return functools.reduce(partial(integers.compute, flow, "mul"), shape)
         return make_record(shape) if name == "shape" else make_int(len(shape))
-    if isinstance(owner.type, Known):
-        if isinstance(owner.constant, ModuleType) and name in vars(owner.constant):
-            return lift(flow, vars(owner.constant)[name])
-        # Settings in a class or an object. A descriptor or a hook would run the user's code.
-        found = inspect.getattr_static(owner.constant, name, property())
-        is_hooked = inspect.getattr_static(kind, "__getattribute__") not in PLAIN_LOOKUPS
-        is_overruled = inspect.isdatadescriptor(inspect.getattr_static(kind, name, None))
-        if not hasattr(type(found), "__get__") and not is_hooked and not is_overruled:
-            return lift(flow, found)
-    return flow.give_up(f"the attribute `{name}` of a {kind.__name__}")
+    member = objects.look_up(flow, name, owner)
+    if member.bound:
+        flow.give_up(f"the method `{name}` where it is not called")
+    return member.value
 
 
 def _convert(kind: type, flow: Flow, number: Value = ZERO, /) -> Value:
-    if kind is float and number.type.kind is str and number.constant in ("inf", "-inf"):
-        return lift(flow, float(number.constant))
+    if kind is float and strings.read_plain(number) in ("inf", "-inf"):
+        return lift(flow, float(strings.read_plain(number)))
     return numbers.convert(flow, kind, number)
+
+
+def _make_integer(flow: Flow, number: Value = ZERO, /, base: Value | None = None) -> Value:
+    if base is None and not strings.is_text(number):
+        return numbers.convert(flow, int, number)
+    base = base or make_int(10)
+    return strings.fold(flow, int, number, base) or digits.parse(flow, number, base)
 
 
 def _test(flow: Flow, value: Value = ZERO, /) -> Value:
@@ -107,6 +151,10 @@ def _test(flow: Flow, value: Value = ZERO, /) -> Value:
 def _measure(flow: Flow, value: Value, /) -> Value:
     if isinstance(value.type, Known) and value.type.kind in (str, *KEYED_KINDS):
         return make_int(len(value.constant))
+    if isinstance(value.type, SmallSet):
+        return letters.measure_set(flow, value)
+    if value.type.kind is str and (folded := strings.fold(flow, len, value)):
+        return folded
     return integers.require(flow, sequences.measure(flow, value), 0, WORD_MAX, "such a long range")
 
 
@@ -124,20 +172,22 @@ def _make_tuple(flow: Flow, items: Value, /) -> Value:
 
 
 def _find_class(flow: Flow, value: Value, /) -> Value:
+    if not flow.is_in_library and not _has_own_class(value):
+        flow.give_up("this use of type()")
     return Value(Known(value.type.kind))
+
+
+def _has_own_class(value: Value) -> bool:
+    """Return whether the `kind` of a value is the class that it has in Python."""
+    is_generator = isinstance(value.type, Generator)
+    return not is_generator and not objects.is_stand_in(value.type.kind)
 
 
 def _is_instance(flow: Flow, value: Value, classes: Value, /) -> Value:
     listed = split_record(classes) if isinstance(classes.type, Record) else [classes]
-    if not all(one.type.kind in (type, UnionType) for one in listed) or value.type.kind is object:
+    if not all(one.type.kind in (type, UnionType) for one in listed) or not _has_own_class(value):
         flow.give_up("this use of isinstance()")
     return make_int(issubclass(value.type.kind, tuple(one.constant for one in listed)), bool)
-
-
-def _find_code_point(flow: Flow, letter: Value, /) -> Value:
-    if letter.type.kind is not str or len(letter.constant) != 1:
-        flow.give_up("ord() of anything but a constant")
-    return make_int(ord(letter.constant))
 
 
 def _require_number(flow: Flow, value: Value) -> Value:
@@ -192,6 +242,11 @@ def _refuse(flow: Flow, what: Value, /) -> Value:
     flow.give_up(what.constant)
 
 
+def _require_text(flow: Flow, /) -> Value:
+    flow.require_text()
+    return NONE
+
+
 def _apply_unary(name: str, flow: Flow, a: Value, /) -> Value:
     return numbers.compute_unary(flow, name, a)
 
@@ -200,7 +255,6 @@ def _apply(action: Callable[..., Value], name: str, flow: Flow, a: Value, b: Val
     return action(flow, name, a, b)
 
 
-PLAIN_LOOKUPS = [kind.__getattribute__ for kind in (object, type, tuple, SimpleNamespace)]
 RANGE_FIELDS = ("start", "stop", "step")
 ARITHMETIC = (
     "add",
@@ -217,6 +271,7 @@ ARITHMETIC = (
     "xor",
 )
 FUNCTIONS: dict[Any, Translation] = {
+    **methods.FUNCTIONS,
     **{kind: partial(_convert, kind) for kind in INTEGER_KINDS | FLOAT_KINDS},
     **{getattr(math, name): partial(_call_c, name) for name in floats.C_FUNCTIONS},
     **{getattr(operator, name): partial(_apply, operators.compute, name) for name in ARITHMETIC},
@@ -234,7 +289,7 @@ FUNCTIONS: dict[Any, Translation] = {
     map: library.map_items,
     max: library.find_greatest,
     min: library.find_least,
-    ord: _find_code_point,
+    int: _make_integer,
     pow: library.power_modulo,
     range: _make_range,
     reversed: library.reverse_items,
@@ -272,11 +327,17 @@ FUNCTIONS: dict[Any, Translation] = {
     library.call_c_log: partial(_call_c, "log"),
     library.count_trailing_zeros: integers.count_trailing_zeros,
     library.delete_item: memory.delete_item,
+    library.is_wide: modular.is_wide,
+    library.multiply_modulo: modular.multiply,
+    library.prepare_modulus: modular.prepare,
     library.list_keys: constants.list_keys,
     library.list_values: constants.list_values,
     library.unsupported: _refuse,
+    random.Random: twister.Random,
+    twister.require_text: _require_text,
 }
 METHODS: dict[tuple[Any, str], Translation] = {
+    **methods.METHODS,
     **{(kind, "bit_count"): integers.count_ones for kind in (int, bool, np.integer)},
     **{(kind, "bit_length"): integers.measure_length for kind in (int, bool)},
     **{(kind, "is_integer"): library.is_integer for kind in FLOAT_KINDS},

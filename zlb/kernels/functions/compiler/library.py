@@ -50,6 +50,22 @@ def call_c_log(number: Any) -> Any:
     """Return the natural logarithm."""
 
 
+def is_wide(modulus: Any) -> Any:
+    """Return whether the type of a modulus allows products of more than a word."""
+
+
+def prepare_modulus(modulus: Any) -> Any:
+    """Return what `multiply_modulo` needs of a positive modulus."""
+
+
+def multiply_modulo(a: Any, b: Any, prepared: Any) -> Any:
+    """Return the product of two remainders, as a remainder."""
+
+
+def sort_letters(text: Any, reverse: Any) -> Any:
+    """Return `sorted(text, reverse=reverse)` for a string."""
+
+
 # Integers
 
 
@@ -73,10 +89,23 @@ def power_modulo(base: Any, exp: Any, mod: Any = None) -> Any:
     if exp < 0:
         base = invert_modulo(base, abs(mod)) % mod
     exp = abs(exp)
+    if is_wide(abs(mod)):
+        remainder = power_wide(base if mod > 0 or base == 0 else base - mod, exp, abs(mod))
+        return remainder if mod > 0 or remainder == 0 else remainder + mod
     while exp:
         if exp & 1:
             result = result * base % mod
         base = base * base % mod
+        exp >>= 1
+    return result
+
+
+def power_wide(base: Any, exp: Any, modulus: Any) -> Any:
+    prepared, result = prepare_modulus(modulus), int(modulus > 1)
+    while exp:
+        if exp & 1:
+            result = multiply_modulo(result, base, prepared)
+        base = multiply_modulo(base, base, prepared)
         exp >>= 1
     return result
 
@@ -210,6 +239,8 @@ def take_logarithm(number: Any, base: Any = MISSING, /) -> Any:
 
 
 def take_magnitude(number: Any, /) -> Any:
+    if type(number) is str:
+        raise TypeError
     return abs(float(number))
 
 
@@ -223,6 +254,8 @@ def is_integer(number: Any, /) -> Any:
 
 
 def add_up(items: Any, /, start: Any = 0) -> Any:
+    if type(start) is str or type(start) is bytes:
+        raise TypeError
     total, lost, is_first = start, 0.0, True
     for item in items:
         if not COMPENSATES_SUMS or not (type(total) is float or type(item) is float):
@@ -374,14 +407,16 @@ def is_in(item: Any, items: Any) -> Any:
 
 def find_key(keys: Any, key: Any) -> Any:
     """Return the index of a key among sorted ones, or -1."""
-    if not isinstance(key, int | np.integer):
-        unsupported("a key that is no integer")
+    if type(key) is not str and type(key) is not bytes:
+        if not isinstance(key, int | np.integer):
+            unsupported("a key that is neither an integer nor text")
+        key = int(key)
     low, size = 0, len(keys)
     while size > 1:
         half = size >> 1
-        low = low + half if keys[low + half] <= int(key) else low
+        low = low + half if keys[low + half] <= key else low
         size -= half
-    return low if len(keys) and keys[low] == int(key) else -1
+    return low if len(keys) and keys[low] == key else -1
 
 
 def has_key(key: Any, keyed: Any) -> Any:
@@ -492,8 +527,8 @@ def take_slice(items: Any, start: Any, stop: Any, step: Any) -> Any:
 def sort_in_place(items: Any, /, *, reverse: Any = False) -> None:
     """Shell's sort. It is not stable, so equal items must not differ in any way."""
     for item in items:
-        if type(item) is not type(items[0]) or not isinstance(item, int | np.integer):
-            unsupported("sorting anything but integers of one type")
+        if type(item) is not type(items[0]) or not isinstance(item, (int, np.integer, str, bytes)):
+            unsupported("sorting anything but integers or texts of one type")
     is_descending = operator.index(reverse) != 0
     gap = len(items)
     while gap > 1:
@@ -507,6 +542,8 @@ def sort_in_place(items: Any, /, *, reverse: Any = False) -> None:
 
 
 def sort_items(iterable: Any, /, *, reverse: Any = False) -> Any:
+    if type(iterable) is str:
+        return sort_letters(iterable, reverse)
     items = make_list(iterable)
     sort_in_place(items, reverse=reverse)
     return items

@@ -18,6 +18,7 @@ from zlb.kernels.functions.compiler.values import (
     Float,
     Int,
     List,
+    Text,
     Value,
     make_int,
     require_data,
@@ -132,6 +133,9 @@ def read_array(flow: Flow, array: Value, index: str) -> Value:
     kind, address = array.expect(Array), _locate_row(flow, array, index)
     if len(kind.shape) > 1:
         return Value(replace(kind, kinds=kind.kinds[1:], shape=kind.shape[1:]), (address, *array.parts[2:]))
+    if isinstance(kind.item, Text):
+        places = (_offset(flow, address, at) for at in range(0, kind.item_bits // 8, 4))
+        return Value(kind.item, tuple(flow.emit(f"load i32, ptr {place}, align 1") for place in places))
     if isinstance(kind.item, Float):
         return Value(kind.item, (flow.emit(f"load double, ptr {address}, align 1"),))
     stored = f"i{kind.item_bits}"

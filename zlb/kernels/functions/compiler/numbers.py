@@ -5,7 +5,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 import numpy as np
@@ -15,7 +15,15 @@ from zlb.kernels.functions.compiler.code import Cause
 from zlb.kernels.functions.compiler.constants import FLOAT_KINDS, INTEGER_KINDS, NUMPY_INTEGERS, lift
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.integers import ONE, WIDTH_MAX, ZERO
-from zlb.kernels.functions.compiler.values import Float, Int, Value, find_limits, make_int, read_constant
+from zlb.kernels.functions.compiler.values import (
+    WORD,
+    Float,
+    Int,
+    Value,
+    find_limits,
+    make_int,
+    read_constant,
+)
 
 PYTHON_KINDS = (int, bool, float)
 BITWISE = {"and_": "and", "or_": "or", "xor": "xor"}
@@ -47,6 +55,8 @@ def compare(flow: Flow, name: str, a: Value, b: Value) -> Value:
         for one, other in ((a, b), (b, a)):
             if one.type.kind is np.bool_ and other.type.kind is int:
                 integers.require(flow, other, *find_limits(np.int_), "an integer that NumPy cannot convert")
+        if flow.findings.plan.has_text and max(a.bounds.width, b.bounds.width) > WORD:
+            return _compare_leading_bits(flow, name, integers.demand(flow, a), integers.demand(flow, b), kind)
         return integers.make_bool(flow, integers.compare(flow, name, a, b), kind)
     return integers.make_bool(flow, floats.compare(flow, name, a, b), kind)
 
@@ -125,6 +135,19 @@ def _find_result_kind(name: str, *kinds: type) -> Any:
             return type(getattr(operator, name)(*(kind(1) for kind in kinds)))
     except TypeError:
         return None
+
+
+def _compare_leading_bits(flow: Flow, name: str, a: Value, b: Value, kind: type) -> Value:
+    """They usually decide. LLVM then computes the rest of a digest only where they do not."""
+
+    def compare_all(x: Value, y: Value) -> Value:
+        return integers.make_bool(flow, integers.compare(flow, name, x, y), kind)
+
+    dropped = make_int(max(0, max(a.bounds.hi, b.bounds.hi).bit_length() - 32))
+    x, y = (integers.shift_right(flow, one, dropped) for one in (a, b))
+    return flow.choose(
+        integers.compare(flow, "eq", x, y), partial(compare_all, a, b), partial(compare_all, x, y)
+    )
 
 
 def _rename(number: Value, kind: type) -> Value:

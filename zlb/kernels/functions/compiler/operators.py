@@ -8,14 +8,18 @@ import numpy as np
 
 from zlb.kernels.functions.compiler import integers, library, numbers, sequences
 from zlb.kernels.functions.compiler.code import FALSE, TRUE
-from zlb.kernels.functions.compiler.constants import KEYED_KINDS, ROW_KINDS
+from zlb.kernels.functions.compiler.constants import KEYED_KINDS, ROW_KINDS, lift
 from zlb.kernels.functions.compiler.flow import Flow
+from zlb.kernels.functions.compiler.text import formats, letters, scans, strings
 from zlb.kernels.functions.compiler.values import (
     Generator,
     Int,
     Known,
+    Letters,
     List,
     Record,
+    SmallSet,
+    Text,
     Value,
     make_int,
     make_record,
@@ -24,6 +28,8 @@ from zlb.kernels.functions.compiler.values import (
 
 PLAIN_KINDS = (*ROW_KINDS, *KEYED_KINDS, str, range, type(None))
 """The truth of their objects, and their equality with None, involve no code of the user's."""
+SET_KINDS = {set, frozenset}
+COMPARED_MAX = 32
 
 
 def test(flow: Flow, value: Value) -> str:
@@ -37,6 +43,10 @@ def compute(flow: Flow, name: str, a: Value, b: Value) -> Value:
     if numbers.is_number(a) and numbers.is_number(b):
         return numbers.compute(flow, name, a, b)
     kinds = a.type.kind, b.type.kind
+    if strings.is_text(a) or strings.is_text(b):
+        return _compute_text(flow, name, a, b)
+    if {*kinds} <= SET_KINDS:
+        return letters.combine_sets(flow, name, a, b)
     if name == "add" and kinds == (list, list):
         return flow.inline(library.join_lists, a, b)
     if (
@@ -57,8 +67,8 @@ def compute(flow: Flow, name: str, a: Value, b: Value) -> Value:
 def compute_in_place(flow: Flow, name: str, a: Value, b: Value) -> Value:
     if name == "add" and isinstance(a.type, List) and b.type.kind is not np.ndarray:
         return flow.inline(library.extend_in_place, a, b)
-    if a.type.kind is list:
-        flow.give_up("this change of a list")
+    if a.type.kind in (list, set):
+        flow.give_up(f"this change of a {a.type.kind.__name__}")
     return compute(flow, name, a, b)
 
 
@@ -67,17 +77,28 @@ def compare(flow: Flow, name: str, a: Value, b: Value) -> Value:
     if numbers.is_number(a) and numbers.is_number(b):
         return numbers.compare(flow, name, a, b)
     kinds = a.type.kind, b.type.kind
+    if strings.is_text(a) and kinds[0] is kinds[1]:
+        return strings.fold(flow, getattr(operator, name), a, b) or strings.compare(flow, name, a, b)
+    if {*kinds} <= SET_KINDS:
+        return letters.compare_sets(flow, name, a, b)
+    if isinstance(a.type, Letters) or isinstance(b.type, Letters):
+        x, y = letters.read_letters(a), letters.read_letters(b)
+        if x and y:
+            return strings.compare(flow, name, x, y)
     if kinds in ((list, list), (tuple, tuple)):
         return flow.inline(library.compare_sequences, a, b, Value(Known(getattr(operator, name))))
-    if name in ("eq", "ne") and kinds[0] is kinds[1] and kinds[0] in (str, type, type(len)):
+    if name in ("eq", "ne") and kinds[0] is kinds[1] and kinds[0] in (type, type(len)):
         return make_int(getattr(operator, name)(a.constant, b.constant), bool)
     if name in ("eq", "ne") and type(None) in kinds and {*kinds} <= {*PLAIN_KINDS, int, bool, float}:
         return make_int((kinds[0] is kinds[1]) == (name == "eq"), bool)
+    if name in ("eq", "ne") and {*kinds} == {str, int}:
+        return make_int(name == "ne", bool)
     return flow.give_up(f"a comparison of {kinds[0].__name__} and {kinds[1].__name__}")
 
 
 def is_identical(flow: Flow, a: Value, b: Value) -> Value:
-    if isinstance(a.type, Known) and isinstance(b.type, Known):
+    is_text = strings.is_text(a) and a.type != b.type  # Python may share equal constants
+    if isinstance(a.type, Known) and isinstance(b.type, Known) and not is_text:
         return make_int(a.type == b.type, bool)
     if a.type.kind is b.type.kind is bool:
         return numbers.compare(flow, "eq", a, b)
@@ -88,6 +109,13 @@ def is_identical(flow: Flow, a: Value, b: Value) -> Value:
 
 def is_contained(flow: Flow, item: Value, container: Value) -> Value:
     kind = container.type.kind
+    if strings.is_text(container):
+        return strings.fold(flow, operator.contains, container, item) or scans.contains(flow, container, item)
+    if isinstance(container.type, SmallSet):
+        return letters.contains(flow, container, item)
+    if strings.is_text(item) and _has_few_texts(container, item.type.kind):
+        equals = [compare(flow, "eq", item, lift(flow, one)) for one in sorted(container.constant)]
+        return integers.make_bool(flow, flow.any(*(numbers.test(flow, one) for one in equals)))
     if kind in KEYED_KINDS:
         return flow.inline(library.has_key, item, container)
     if kind is range:
@@ -99,6 +127,25 @@ def is_contained(flow: Flow, item: Value, container: Value) -> Value:
     return flow.give_up(f"`in` with a {kind.__name__}")
 
 
+def _compute_text(flow: Flow, name: str, a: Value, b: Value) -> Value:
+    if name == "mul":
+        return strings.repeat(flow, *((a, b) if strings.is_text(a) else (b, a)))
+    if folded := strings.fold(flow, getattr(operator, name), a, b):
+        return folded
+    if name == "add":
+        return strings.concatenate(flow, a, b)
+    if name == "mod":
+        return formats.interpolate(flow, a, b)
+    return flow.give_up(f"this operator on {a.type.kind.__name__} and {b.type.kind.__name__}")
+
+
+def _has_few_texts(container: Value, kind: type) -> bool:
+    """Return whether comparing each item of a global is faster than searching it in memory."""
+    if not isinstance(container.type, Known) or container.type.kind not in (list, tuple, *KEYED_KINDS):
+        return False
+    return len(container.constant) <= COMPARED_MAX and all(type(one) is kind for one in container.constant)
+
+
 def _test_option(flow: Flow, value: Value) -> str:
     if numbers.is_number(value):
         return numbers.test(flow, value)
@@ -106,4 +153,8 @@ def _test_option(flow: Flow, value: Value) -> str:
         flow.give_up(f"the truth of a {value.type.kind.__name__}")
     if isinstance(value.type, Known):
         return TRUE if value.constant else FALSE
+    if isinstance(value.type, SmallSet):
+        return numbers.test(flow, letters.measure_set(flow, value))
+    if isinstance(value.type, Text):  # also if it is not ASCII
+        return numbers.test(flow, strings.measure(flow, value))
     return numbers.test(flow, sequences.measure(flow, value))

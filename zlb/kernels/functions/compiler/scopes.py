@@ -10,7 +10,6 @@ from functools import partial
 from types import FunctionType
 from typing import NamedTuple
 
-from zlb.kernels.functions.compiler import library
 from zlb.kernels.functions.compiler.code import Cause, Place
 from zlb.kernels.functions.compiler.constants import lift
 from zlb.kernels.functions.compiler.flow import Flow, Label
@@ -18,6 +17,7 @@ from zlb.kernels.functions.compiler.values import UNBOUND, Site, Value, list_opt
 from zlb.kernels.functions.references import read_closure
 from zlb.kernels.functions.sources import Definition
 
+LIBRARIES = {f"{__package__}.{name}" for name in ("library", "text.library", "twister")}
 COMPREHENSIONS = (ast.GeneratorExp, ast.ListComp, ast.SetComp, ast.DictComp)
 
 
@@ -47,12 +47,13 @@ class Scope:
 
     @property
     def is_library(self) -> bool:
-        return self.function.__globals__ is vars(library)
+        return is_written_here(self.function)
 
     def enter(self, node: ast.expr | ast.stmt) -> None:
         """Attribute the next instructions to a node. Those of the library keep the line of the user's call."""
         self.flow.site = (*self.frame, id(node))
-        if not self.is_library:
+        self.flow.is_in_library = self.is_library
+        if not self.flow.is_in_library:
             self.flow.place = Place(self.function.__code__.co_filename, node.lineno)
 
     def load(self, name: str) -> Value:
@@ -68,6 +69,8 @@ class Scope:
         frame = self._find_frame(name)
         if frame is None:
             self.flow.give_up(f"a change of the global `{name}`")
+        if not self.is_library:
+            self.flow.assigned[self.flow.place, name] = value.type
         self.flow.variables[frame, name] = value if frame == self.frame else require_data(value)
 
     def _find_frame(self, name: str) -> Site | None:
@@ -87,6 +90,11 @@ class Scope:
         if value == UNBOUND:
             self.flow.give_up(f"`{name}` before it has a value", Cause.UNUSUAL)
         return value
+
+
+def is_written_here(function: object) -> bool:
+    """Return whether a function is one of the compiler's own that it translates like the user's."""
+    return type(function) is FunctionType and function.__globals__.get("__name__") in LIBRARIES
 
 
 def list_own_nodes(definition: Definition) -> Iterator[ast.AST]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -12,6 +13,7 @@ from zlb.kernels.functions.compiler import integers, library, memory, numbers
 from zlb.kernels.functions.compiler.code import Cause, PathEnded
 from zlb.kernels.functions.compiler.constants import ROW_KINDS, lift, open_constant
 from zlb.kernels.functions.compiler.flow import Flow
+from zlb.kernels.functions.compiler.text import strings
 from zlb.kernels.functions.compiler.values import (
     NONE,
     WORD_MAX,
@@ -19,8 +21,10 @@ from zlb.kernels.functions.compiler.values import (
     Generator,
     Int,
     Known,
+    Letters,
     List,
     Record,
+    Text,
     Value,
     make_int,
     read_constant,
@@ -28,13 +32,21 @@ from zlb.kernels.functions.compiler.values import (
 )
 
 OUT_OF_RANGE = "an index out of range"
+SHORT_BYTES_MAX = 128
+"""Beside text, shorter constant bytes are read from registers, as vectors cannot gather bytes."""
+UNROLLED_ITEMS_MAX = 16
 
 
 def open_sequence(flow: Flow, value: Value, /) -> Value:
-    """Return a record, an array or a list."""
+    """Return a record, an array, a list, a text or its sorted letters."""
+    is_short = (
+        isinstance(value.type, Known) and value.type.kind is bytes and len(value.constant) <= SHORT_BYTES_MAX
+    )
+    if value.type.kind is str or (is_short and flow.findings.plan.has_text):
+        return strings.open_text(flow, value)
     if isinstance(value.type, Known):
         return open_constant(flow, value.constant)
-    if not isinstance(value.type, Record | Array | List):
+    if not isinstance(value.type, Record | Array | List | Text | Letters):
         name = "generator" if isinstance(value.type, Generator) else value.type.kind.__name__
         flow.give_up(f"a {name} as a sequence")
     return value
@@ -43,6 +55,8 @@ def open_sequence(flow: Flow, value: Value, /) -> Value:
 def measure(flow: Flow, value: Value) -> Value:
     """Return the number of items. That of a range may exceed a word."""
     sequence = open_sequence(flow, value)
+    if isinstance(sequence.type, Text | Letters):
+        return strings.measure(flow, _read_text(sequence))
     if isinstance(sequence.type, List):
         return memory.measure_list(flow, sequence)
     if isinstance(sequence.type, Array):
@@ -60,6 +74,8 @@ def get_item(flow: Flow, container: Value, key: Value) -> Value:
         for part in split_record(key):
             container = flow.dispatch(partial(get_item, flow), container, part)
         return container
+    if kind is str and (folded := strings.fold(flow, operator.getitem, container, key)):
+        return folded
     constant = read_constant(numbers.read_index(flow, key))
     if isinstance(container.type, Known) and kind in ROW_KINDS and isinstance(constant, int):
         rows = container.constant
@@ -103,6 +119,10 @@ def iterate(flow: Flow, consume: Callable[[Value], None], iterable: Value) -> Va
         iterable.type.produce(consume)
         return NONE
     sequence = open_sequence(flow, iterable)
+    if isinstance(sequence.type, Text | Letters):
+        return strings.iterate(flow, consume, _read_text(sequence))
+    if isinstance(sequence.type, Record) and flow.findings.plan.has_text and _is_unrolled(sequence.type):
+        return _unroll(flow, consume, split_record(sequence))
     first_size = measure(flow, sequence)
     end = flow.add_label()
 
@@ -117,6 +137,30 @@ def iterate(flow: Flow, consume: Callable[[Value], None], iterable: Value) -> Va
             run_body, None if read_constant(first_size) is None else min(first_size.bounds.hi, WORD_MAX)
         )
     return flow.arrive(end)
+
+
+def take_slice(flow: Flow, whole: Value, *bounds: Value) -> Value:
+    if strings.is_text(whole):
+        return flow.dispatch(partial(strings.take_slice, flow, whole), *bounds)
+    return flow.inline(library.take_slice, whole, *bounds)
+
+
+def _read_text(sequence: Value) -> Value:
+    return Value(sequence.type.text, sequence.parts) if isinstance(sequence.type, Letters) else sequence
+
+
+def _is_unrolled(record: Record) -> bool:
+    """Texts keep their own lengths and constants only if each has its own iteration."""
+    has_text = any(one.kind in (str, bytes) for one in record.items)
+    return len(record.items) <= UNROLLED_ITEMS_MAX and (record.kind is list or has_text)
+
+
+def _unroll(flow: Flow, consume: Callable[[Value], None], items: list[Value]) -> Value:
+    site = flow.site
+    for item in items:
+        flow.site = site
+        consume(item)
+    return NONE
 
 
 def _check_index(flow: Flow, sequence: Value, key: Value) -> Value:
@@ -138,6 +182,8 @@ def _check_index(flow: Flow, sequence: Value, key: Value) -> Value:
 
 
 def _read(flow: Flow, sequence: Value, index: Value) -> Value:
+    if isinstance(sequence.type, Text | Letters):
+        return strings.read_item(flow, _read_text(sequence), index)
     if isinstance(sequence.type, List):
         return memory.read_list(flow, sequence, index.parts[0])
     if isinstance(sequence.type, Array):

@@ -83,6 +83,10 @@ class Statements(Expressions):
         if isinstance(target, ast.Subscript):
             owner, key = self.evaluate(target.value), self.evaluate(target.slice)
             self.store_item(target, owner, key, compute(self.apply(target, sequences.get_item, owner, key)))
+        elif isinstance(target, ast.Attribute):
+            owner = self.evaluate(target.value)
+            old = self.apply(target, intrinsics.get_attribute, target.attr, owner)
+            self.store_attribute(target, target.attr, owner, compute(old))
         else:
             self.assign(target, compute(self.evaluate(target)))
 

@@ -7,8 +7,9 @@ Two types of one `family` join to a third of it. All others join to a `Union`.
 from __future__ import annotations
 
 import builtins
+import re
 import struct
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from types import FunctionType
 from typing import Any, NamedTuple, TypeAlias, TypeVar
@@ -18,6 +19,13 @@ import numpy as np
 Wanted = TypeVar("Wanted")
 WORD = 64
 WORD_MAX = 2**63 - 1
+TEXT_MAX = 4096
+"""The bytes of a text. Constant ones cost no instructions."""
+JOINED_MAX = {str: 64, bytes: 16}
+"""Constants up to these lengths join to a `Text`. Longer ones stay apart, as they may be tables."""
+ASCII, ANY_BYTE = 2**128 - 1, 2**256 - 1
+"""Values of `Text.codes`."""
+SURROGATE = re.compile("[\ud800-\udfff]")
 Site = tuple[Hashable, ...]
 """A place in the program: the calls that lead to it, then its node. Each call of a function is translated anew."""
 
@@ -42,6 +50,10 @@ class Value(NamedTuple):
     @property
     def bounds(self) -> Int:
         return self.expect(Int)
+
+    @property
+    def text(self) -> Text:
+        return self.expect(Text)
 
     @property
     def constant(self) -> Any:
@@ -143,6 +155,99 @@ class Known:
 
     @property
     def family(self) -> Hashable:
+        is_short = is_spellable(self.object) and len(self.object) <= JOINED_MAX[self.kind]
+        return (Text, self.kind) if is_short else self
+
+    def join(self, other: Known | Text, widens: bool) -> Text:
+        return make_text(self.object).text.join(other, widens)
+
+
+@dataclass(frozen=True)
+class Text:
+    """A `str` or `bytes` of `lo` to `hi` bytes, in registers: a word for every four, then the length if that varies.
+
+    The first byte of a word is its lowest, and those beyond the length are zero. A `str` is in UTF-8. Unless that is
+    ASCII, it can only be joined, compared and encoded.
+    """
+
+    kind: type
+    lo: int
+    hi: int
+    codes: int
+    """Bit c is set if the byte c may occur."""
+
+    @property
+    def words(self) -> int:
+        return -(-self.hi // 4)
+
+    @property
+    def layout(self) -> tuple[str, ...]:
+        return ("i32",) * (self.words + (self.lo < self.hi))
+
+    @property
+    def family(self) -> Hashable:
+        return Text, self.kind
+
+    @property
+    def is_ascii(self) -> bool:
+        return self.codes <= ASCII
+
+    def join(self, other: Known | Text, widens: bool) -> Text:
+        more = make_text(other.object).text if isinstance(other, Known) else other
+        lo, hi, codes = min(self.lo, more.lo), max(self.hi, more.hi), self.codes | more.codes
+        if widens and lo < self.lo:
+            lo = 0
+        if widens and hi > self.hi:
+            hi = 1 << (hi - 1).bit_length()
+        if widens and codes != self.codes:
+            codes = ASCII if codes <= ASCII else ANY_BYTE
+        return Text(self.kind, lo, hi, codes)
+
+
+@dataclass(frozen=True)
+class Letters:
+    """The list that `sorted` makes of a string, which is kept as a string. Any change of it gives up."""
+
+    text: Text
+    kind = list
+
+    @property
+    def layout(self) -> tuple[str, ...]:
+        return self.text.layout
+
+    @property
+    def family(self) -> Hashable:
+        return Letters
+
+    def join(self, other: Letters, widens: bool) -> Letters:
+        return Letters(self.text.join(other.text, widens))
+
+
+@dataclass(frozen=True)
+class SmallSet:
+    """A set as a bitmap: four words for the integers below 128, and four for the characters of ASCII.
+
+    It cannot be changed, nor iterated, as Python's order depends on the process.
+    """
+
+    kind = set
+    layout = ("i32",) * 8
+
+    @property
+    def family(self) -> Hashable:
+        return self
+
+
+@dataclass(frozen=True)
+class Instance:
+    """An object that compiled code has made at one site. It has a serial number; see `objects.py`."""
+
+    kind: type
+    site: Site
+    layout = ("i64",)
+
+    @property
+    def family(self) -> Hashable:
         return self
 
 
@@ -168,11 +273,11 @@ class Record:
 
 @dataclass(frozen=True)
 class Array:
-    """Numbers in contiguous rows: a NumPy array, or a global list, tuple or bytes. It has an address and a shape."""
+    """Numbers or texts in contiguous rows: a NumPy array, or a global list, tuple or bytes. It has an address and a shape."""
 
     kinds: tuple[type, ...]
     """The class of the whole, of each row and so on: one for each dimension."""
-    item: Int | Float
+    item: Int | Float | Text
     item_bits: int
     shape: tuple[Int, ...]
     is_writable: bool = False
@@ -278,7 +383,9 @@ class Closure:
         return self
 
 
-Option: TypeAlias = Int | Float | Known | Record | Array | List | Generator | Closure
+Option: TypeAlias = (
+    Int | Float | Known | Text | Letters | SmallSet | Instance | Record | Array | List | Generator | Closure
+)
 """A type whose values all have one class."""
 Type: TypeAlias = Option | Union
 NONE = Value(Known(None))
@@ -310,6 +417,23 @@ def make_int(number: int, kind: type = int) -> Value:
 
 def make_float(number: float, kind: type = float) -> Value:
     return Value(Float(kind), ("0x" + struct.pack(">d", number).hex(),))
+
+
+def is_spellable(constant: object) -> bool:
+    """Return whether an object can be a `Text`. UTF-8 has no surrogates."""
+    if type(constant) is str and len(constant) <= TEXT_MAX:
+        return not SURROGATE.search(constant) and len(constant.encode()) <= TEXT_MAX
+    return type(constant) is bytes and len(constant) <= TEXT_MAX
+
+
+def make_text(constant: str | bytes) -> Value:
+    data = constant.encode() if isinstance(constant, str) else constant
+    row = tuple(str(int.from_bytes(data[at : at + 4], "little")) for at in range(0, len(data), 4))
+    return Value(Text(type(constant), len(data), len(data), mask_codes(data)), row)
+
+
+def mask_codes(codes: Iterable[int]) -> int:
+    return sum(1 << code for code in set(codes))
 
 
 def make_record(items: Sequence[Value], kind: type = tuple) -> Value:
@@ -350,3 +474,20 @@ def require_data(value: Value) -> Value:
             case Generator() | Closure():
                 raise Untranslatable("a generator or a local function that is stored or returned")
     return value
+
+
+def describe_type(of: Type) -> str:
+    """Return a type as `ZLB_SHOW_IR` prints it."""
+    name = of.kind.__name__
+    match of:
+        case Int(lo, hi, origins=origins):
+            return f"{name} [{lo}, {hi}]" + " or cut" * bool(origins)
+        case Text(_, lo, hi):
+            return f"{name} of [{lo}, {hi}] bytes"
+        case Known():
+            return f"constant {name}"
+        case Record(_, items):
+            return f"{name} ({', '.join(map(describe_type, items))})"
+        case Union(options):
+            return " | ".join(map(describe_type, options))
+    return name

@@ -1,0 +1,253 @@
+"""Puts a search loop around a translated kernel, and decides whether that tests its integers in vectors."""
+
+from __future__ import annotations
+
+import ctypes
+from typing import NamedTuple
+
+from zlb.kernels.functions.compiler import division
+from zlb.kernels.functions.compiler.code import Cause, Reason
+from zlb.kernels.functions.compiler.flow import UNROLLING, Flow
+from zlb.kernels.functions.compiler.routines import ATTRIBUTES
+from zlb.kernels.functions.compiler.vectors.instructions import NoLanes, read_function, remove_dead
+from zlb.kernels.functions.compiler.vectors.lanes import Lanes
+from zlb.kernels.functions.compiler.vectors.limbs import split_wide
+from zlb.kernels.functions.compiler.vectors.writer import VectorWriter
+from zlb.kernels.hashes.codegen.cpu_variants import list_supported
+
+TWO_VECTORS_MAX = 2000
+"""Instructions. Two vectors hide the latency of short code, but long code would overflow the instruction cache."""
+LANES_SIZE_MAX = 8000
+"""LLVM needs several seconds for so many vector instructions."""
+BLOCK = 256
+"""The integers of a short kernel that are tested at once, so that LLVM can put them in vectors.
+
+Other kernels test one at a time. With a long loop, an integer after the last hit that is wanted might never end.
+"""
+BLOCKED_COST_MAX = 2500
+"""A short kernel's instructions when its loops are unrolled. LLVM needs about a second for so many."""
+OPTIONAL_COST_MAX = 100
+"""Those after its first branch. If there are more, it is faster to skip them for each integer."""
+
+
+class Frame(ctypes.Structure):
+    """The argument of the function `search`, which returns how many integers it has tested.
+
+    It writes a record of two words for each integer whose result is not 0: the integer, and its result. A negative
+    result stands for a reason to give up. It stops after the block that reaches `hits_max` or `records_max`.
+    """
+
+    _fields_ = tuple(
+        (name, ctypes.c_int64)
+        for name in (
+            *("start", "count", "stop_flag", "results", "records", "records_max", "hits_max"),
+            *("addresses", "arena", "arena_bytes", "record_count"),
+        )
+    )
+
+
+SEARCH = """
+define i64 @search(ptr %frame) {attributes} {{
+entry:
+{fields}
+  %flag.ptr = inttoptr i64 %stop_flag to ptr
+  %results.ptr = inttoptr i64 %results to ptr
+  %records.ptr = inttoptr i64 %records to ptr
+  %addresses.ptr = inttoptr i64 %addresses to ptr
+  %arena.ptr = inttoptr i64 %arena to ptr
+  br label %next
+next:
+  %done = phi i64 [0, %entry], [%after, %test], [%after, %collected]
+  %stored = phi i64 [0, %entry], [%stored, %test], [%stored.new, %collected]
+  %hits = phi i64 [0, %entry], [%hits, %test], [%hits.new, %collected]
+  %flag = load atomic i8, ptr %flag.ptr monotonic, align 1
+  %is.wanted = icmp eq i8 %flag, 0
+  %has.more = icmp ult i64 %done, %count
+  %goes.on = and i1 %is.wanted, %has.more
+  br i1 %goes.on, label %test, label %end
+test:
+  %left = sub nuw i64 %count, %done
+  %size = {size}
+  %first = add nuw nsw i64 %start, %done
+  %after = add nuw i64 %done, %size
+  %seen = call i64 @test_block(i64 %first, i64 %size, ptr %results.ptr,
+    ptr %addresses.ptr, ptr %arena.ptr, i64 %arena_bytes)
+  %is.quiet = icmp eq i64 %seen, 0
+  br i1 %is.quiet, label %next, label %collect, !prof !{{!"branch_weights", i32 2000, i32 1}}
+collect:
+  %at = phi i64 [0, %test], [%at.new, %collect]
+  %stored.old = phi i64 [%stored, %test], [%stored.new, %collect]
+  %hits.old = phi i64 [%hits, %test], [%hits.new, %collect]
+  %result.ptr = getelementptr i64, ptr %results.ptr, i64 %at
+  %result = load i64, ptr %result.ptr
+  %n = add i64 %first, %at
+  %n.ptr = getelementptr [2 x i64], ptr %records.ptr, i64 %stored.old, i64 0
+  %value.ptr = getelementptr [2 x i64], ptr %records.ptr, i64 %stored.old, i64 1
+  store i64 %n, ptr %n.ptr
+  store i64 %result, ptr %value.ptr
+  %is.kept = icmp ne i64 %result, 0
+  %kept = zext i1 %is.kept to i64
+  %stored.new = add i64 %stored.old, %kept
+  %is.hit = icmp sgt i64 %result, 0
+  %hit = zext i1 %is.hit to i64
+  %hits.new = add i64 %hits.old, %hit
+  %at.new = add i64 %at, 1
+  %is.last = icmp eq i64 %at.new, %size
+  br i1 %is.last, label %collected, label %collect
+collected:
+  %is.full = icmp uge i64 %stored.new, %records_max
+  %has.enough = icmp uge i64 %hits.new, %hits_max
+  %stops = or i1 %is.full, %has.enough
+  br i1 %stops, label %end, label %next
+end:
+  %tested = phi i64 [%done, %next], [%after, %collected]
+  %written = phi i64 [%stored, %next], [%stored.new, %collected]
+  store i64 %written, ptr %record_count.at
+  ret i64 %tested
+}}
+"""
+SCALAR_TEST = """
+define internal i64 @test_block(i64 %first, i64 %size, ptr noalias %results,
+    ptr %addresses, ptr noalias %arena, i64 %arena_bytes) alwaysinline "no-builtins" {{
+entry:
+  br label %test
+test:
+  %at = phi i64 [0, %entry], [%at.new, %test]
+  %seen.old = phi i64 [0, %entry], [%seen, %test]
+  %n = add nuw nsw i64 %first, %at
+  %result = call i64 @test(i64 %n, ptr %addresses, ptr %arena, i64 %arena_bytes)
+  %result.ptr = getelementptr i64, ptr %results, i64 %at
+  store i64 %result, ptr %result.ptr
+  %seen = or i64 %seen.old, %result
+  %at.new = add nuw i64 %at, 1
+  %is.last = icmp eq i64 %at.new, %size
+  br i1 %is.last, label %end, label %test
+end:
+  ret i64 %seen
+}}
+
+define internal i64 @test(i64 range(i64 0, -9223372036854775808) %n,
+    ptr %addresses, ptr %arena, i64 %arena_bytes) alwaysinline "no-builtins" {{
+entry:
+  %used = alloca i64
+  store i64 0, ptr %used
+  br label %b0
+{body}
+}}
+"""
+VECTOR_TEST = """
+define internal i64 @test_block(i64 %first, i64 %size, ptr noalias %results,
+    ptr %addresses, ptr noalias %arena, i64 %arena_bytes) alwaysinline "no-builtins" {{
+entry:
+  %share = udiv i64 %arena_bytes, {lanes}
+  %stride = sub i64 %share, 64 ; so that the lanes use different sets of the cache
+  %stride.one = insertelement {words} poison, i64 %stride, i32 0
+  %strides = shufflevector {words} %stride.one, {words} poison, {halves} zeroinitializer
+  %offsets = mul {words} %strides, {word_steps}
+  %arenas = getelementptr i8, ptr %arena, {words} %offsets
+  br label %test
+test:
+  %at = phi i64 [0, %entry], [%at.new, %test]
+  %seen.old = phi i64 [0, %entry], [%seen, %test]
+  %base = add i64 %first, %at
+  %base.one = insertelement {words} poison, i64 %base, i32 0
+  %bases = shufflevector {words} %base.one, {words} poison, {halves} zeroinitializer
+  %n = add {words} %bases, {word_steps}
+  %left = sub i64 %size, %at
+  %few = trunc i64 %left to i32
+  %few.one = insertelement {halves} poison, i32 %few, i32 0
+  %fews = shufflevector {halves} %few.one, {halves} poison, {halves} zeroinitializer
+  %active = icmp slt {halves} {half_steps}, %fews
+  %result = call {words} @test({words} %n, <{lanes} x i1> %active, ptr %addresses, <{lanes} x ptr> %arenas, i64 %stride)
+  %result.ptr = getelementptr i64, ptr %results, i64 %at
+  store {words} %result, ptr %result.ptr, align 8
+  %are.kept = icmp ne {words} %result, zeroinitializer
+  %bits = bitcast <{lanes} x i1> %are.kept to i{lanes}
+  %kept = zext i{lanes} %bits to i64
+  %seen = or i64 %seen.old, %kept
+  %at.new = add nuw i64 %at, {lanes}
+  %is.last = icmp uge i64 %at.new, %size
+  br i1 %is.last, label %end, label %test, !llvm.loop {rolled}
+end:
+  ret i64 %seen
+}}
+
+define internal {words} @test({words} %n, <{lanes} x i1> %active,
+    ptr %addresses, <{lanes} x ptr> %arena, i64 %arena_bytes) alwaysinline "no-builtins" {{
+{body}
+}}
+{rolled} = distinct !{{{rolled}, !{{!"llvm.loop.unroll.disable"}}}}
+"""
+
+
+class Module(NamedTuple):
+    """A kernel as LLVM IR. Its two texts have all that the code depends on, so they key the cache."""
+
+    text: str
+    routines: str
+    """The definitions of the routines that `text` declares."""
+    reasons: tuple[Reason, ...]
+    lanes: int
+
+
+def assemble(flow: Flow, is_x86: bool) -> Module:
+    lanes, block, test = _format_vector_test(flow) or _format_scalar_test(flow)
+    fields = []
+    for at, (name, *_) in enumerate(Frame._fields_):
+        fields.append(f"  %{name}.at = getelementptr i64, ptr %frame, i64 {at}")
+        fields.append(f"  %{name} = load i64, ptr %{name}.at")
+    size = f"call i64 @llvm.umin.i64(i64 %left, i64 {block})" if block > 1 else "add i64 0, 1"
+    search = SEARCH.format(attributes=ATTRIBUTES, fields="\n".join(fields), size=size)
+    declarations = [routine.declare(name, lanes) for routine, name in flow.routines.items()]
+    pair_division = division.X86_PAIR_DIVISION if is_x86 else division.PORTABLE_PAIR_DIVISION
+    routines = "\n".join(routine.define(name, lanes) for routine, name in flow.routines.items())
+    return Module(
+        "\n".join([search, test, pair_division, *declarations]), routines, tuple(flow.reasons), lanes
+    )
+
+
+def _format_scalar_test(flow: Flow) -> tuple[int, int, str]:
+    """Return the lanes, the size of a block, and the functions that test it. LLVM may vectorise short code itself."""
+    optional_cost = 0 if flow.cost_at_branch is None else flow.cost - flow.cost_at_branch
+    is_short = flow.cost <= BLOCKED_COST_MAX and optional_cost <= OPTIONAL_COST_MAX
+    is_blocked = is_short and not flow.uses_arena and not flow.findings.plan.has_text
+    body = flow.format_body()
+    if not is_blocked:
+        body = body.replace(f", !llvm.loop {UNROLLING}", "")
+    metadata = f'{UNROLLING} = distinct !{{{UNROLLING}, !{{!"llvm.loop.unroll.full"}}}}'
+    return 1, BLOCK if is_blocked else 1, SCALAR_TEST.format(body=body) + metadata
+
+
+def wants_lanes(flow: Flow) -> bool:
+    """A loop whose length varies may leave most lanes idle. A hash gains from them even so."""
+    return not flow.has_open_loop or bool(flow.routines)
+
+
+def _format_vector_test(flow: Flow) -> tuple[int, int, str] | None:
+    """Like `_format_scalar_test`."""
+    plan = flow.findings.plan
+    if not (plan.has_text and plan.has_lanes and wants_lanes(flow)):
+        return None
+    try:
+        function = remove_dead(split_wide(remove_dead(read_function(flow.blocks))))
+    except NoLanes:
+        return None
+    size = sum(map(len, function.values()))
+    if size > LANES_SIZE_MAX:
+        return None
+    vector_words = plan.variant.lanes if plan.variant.cpu else max(one.lanes for one in list_supported())
+    lanes = vector_words * (2 if size + flow.routines_size <= TWO_VECTORS_MAX else 1)
+    writer = VectorWriter(lanes, vector_words)
+    rewriter = Lanes(function, writer, flow.encode(Reason(Cause.BUDGET, "such long loops", flow.place)))
+    rewriter.write()
+    word_steps, half_steps = (", ".join(f"{kind} {at}" for at in range(lanes)) for kind in ("i64", "i32"))
+    text = VECTOR_TEST.format(
+        lanes=lanes,
+        words=writer.widen("i64"),
+        halves=writer.widen("i32"),
+        word_steps=f"<{word_steps}>",
+        half_steps=f"<{half_steps}>",
+        body=writer.format_body(),
+        rolled=writer.ROLLED,
+    )
+    return lanes, lanes if rewriter.has_loops else BLOCK, text

@@ -1,0 +1,167 @@
+"""Attributes and methods: of the user's objects, which a kernel only reads, and of the objects that it makes.
+
+An object that compiled code makes needs no memory. Its attributes are variables that are named by the site that made
+it, so every alias sees a change, and branches and loops treat them like other variables. If a site makes a second
+object, the first one loses its attributes. So each object has a serial number, and using a former one gives up.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections import namedtuple
+from functools import partial
+from types import FunctionType, MemberDescriptorType, ModuleType, SimpleNamespace
+from typing import Any, NamedTuple
+
+from zlb.kernels.functions.compiler.code import Cause
+from zlb.kernels.functions.compiler.constants import lift
+from zlb.kernels.functions.compiler.flow import HEAP, SERIAL, Flow
+from zlb.kernels.functions.compiler.values import (
+    NONE,
+    UNBOUND,
+    Instance,
+    Known,
+    Value,
+    require_data,
+)
+from zlb.kernels.functions.references import is_library
+
+ABSENT = object()
+PLAIN_LOOKUPS = [kind.__getattribute__ for kind in (object, type, tuple, SimpleNamespace)]
+STORED = (MemberDescriptorType, type(namedtuple("Pair", "first").first))
+"""The descriptors of slots and of a named tuple's fields. They only read the object."""
+HOOKS = ("__new__", "__setattr__", "__getattribute__", "__del__", "__slots__")
+
+
+class Member(NamedTuple):
+    """What an attribute is. For a method, `bound` has the object or the class that is its first argument."""
+
+    value: Value
+    bound: tuple[Value, ...] = ()
+
+
+def is_plain(kind: object) -> bool:
+    """Return whether a class keeps its objects' attributes in a dict, without any hook."""
+    if type(kind) is not type:
+        return False
+    bases = kind.__mro__[:-1]
+    has_hooks = any(hook in vars(base) for base in bases for hook in HOOKS)
+    is_own = all(
+        base.__flags__ & 1 << 9 and not is_library(base.__module__) for base in bases
+    )  # not written in C
+    return bool(bases) and is_own and not has_hooks
+
+
+def is_stand_in(kind: type) -> bool:
+    """Return whether a class is one of the compiler's, which stands for one of hashlib or `random`."""
+    return kind.__module__.startswith(f"{__package__}.")
+
+
+def create(flow: Flow, kind: type) -> Value:
+    """Return a new object without attributes."""
+    instance, last = Instance(kind, flow.site), flow.variables[SERIAL]
+    for key in list(flow.variables):
+        if key[0] == HEAP and isinstance(key[1], tuple) and key[1][0] == instance:
+            flow.variables[key] = UNBOUND
+    serial = Value(last.type, (flow.emit(f"add i64 {last.parts[0]}, 1"),))
+    flow.variables[SERIAL] = flow.variables[HEAP, (instance, None)] = serial
+    return Value(instance, serial.parts)
+
+
+def store(flow: Flow, name: str, owner: Value, value: Value) -> Value:
+    kind = owner.type.kind
+    is_hidden = is_stand_in(kind) and not flow.is_in_library
+    if (
+        not isinstance(owner.type, Instance)
+        or is_hidden
+        or inspect.isdatadescriptor(_find_in_class(kind, name))
+    ):
+        flow.give_up(f"a change of the attribute `{name}` of an object that the kernel has not made")
+    _require_latest(flow, owner)
+    flow.variables[HEAP, (owner.type, name)] = require_data(value)
+    return NONE
+
+
+def look_up(flow: Flow, name: str, owner: Value) -> Member:
+    """Follow Python's order: a property of the class, the object's own attribute, and then the class's.
+
+    A hook or another descriptor gives up, as it would run the user's code.
+    """
+    kind = owner.type.kind
+    what = f"the attribute `{name}` of a {kind.__name__}"
+    if kind.__module__ in ("_hashlib", "hmac"):
+        what = "a hash object from outside the kernel (hash a constant prefix within it, which costs nothing)"
+    if (
+        isinstance(owner.type, Known)
+        and isinstance(owner.constant, ModuleType)
+        and name in vars(owner.constant)
+    ):
+        return Member(lift(flow, vars(owner.constant)[name]))
+    is_hidden = is_stand_in(kind) and name.startswith("_") and not flow.is_in_library
+    is_hooked = _find_in_class(kind, "__getattribute__") not in PLAIN_LOOKUPS
+    if not isinstance(owner.type, Known | Instance) or is_hooked or is_hidden:
+        flow.give_up(what)
+    shared = _find_in_class(kind, name)
+    if inspect.isdatadescriptor(shared):
+        return Member(_read_descriptor(flow, shared, owner, what))
+    if isinstance(owner.type, Instance):
+        return _look_up_made(flow, name, owner, what)
+    if isinstance(owner.constant, type):
+        return _bind(flow, _find_in_class(owner.constant, name), (), owner, what)
+    own = object.__getattribute__(owner.constant, "__dict__") if kind.__dictoffset__ else {}
+    if name in own:
+        return Member(lift(flow, own[name]))
+    return _bind(flow, shared, (owner,), Value(Known(kind)), what)
+
+
+def _look_up_made(flow: Flow, name: str, owner: Value, what: str) -> Member:
+    kind = owner.type.kind
+    own = flow.variables.get((HEAP, (owner.type, name)), UNBOUND)
+    _require_latest(flow, owner)
+    inherit = partial(_bind, flow, _find_in_class(kind, name), (owner,), Value(Known(kind)), what)
+    if own == UNBOUND:
+        return inherit()
+
+    def choose(option: Value) -> Value:
+        member = inherit() if option == UNBOUND else Member(option)
+        return flow.give_up(what) if member.bound else member.value
+
+    return Member(flow.dispatch(choose, own))
+
+
+def _bind(flow: Flow, shared: Any, instance: tuple[Value, ...], kind: Value, what: str) -> Member:
+    """Return an attribute of a class, as an object or the class itself sees it."""
+    if type(shared) is FunctionType:
+        return Member(lift(flow, shared), instance)
+    if type(shared) in (staticmethod, classmethod) and type(shared.__func__) is FunctionType:
+        return Member(lift(flow, shared.__func__), (kind,) if type(shared) is classmethod else ())
+    if shared is ABSENT or hasattr(type(shared), "__get__"):
+        flow.give_up(what)
+    return Member(lift(flow, shared))
+
+
+def _read_descriptor(flow: Flow, descriptor: Any, owner: Value, what: str) -> Value:
+    if type(descriptor) is property and type(descriptor.fget) is FunctionType:
+        return flow.inline(descriptor.fget, owner)
+    if type(descriptor) not in STORED or not isinstance(owner.type, Known):
+        flow.give_up(what)
+    try:
+        return lift(flow, descriptor.__get__(owner.constant))
+    except AttributeError:
+        flow.give_up(what, Cause.UNUSUAL)
+
+
+def _require_latest(flow: Flow, owner: Value) -> None:
+    def compare(serial: Value) -> Value:
+        if serial.parts != owner.parts:
+            is_former = (
+                "true" if serial == UNBOUND else flow.emit(f"icmp ne i64 {serial.parts[0]}, {owner.parts[0]}")
+            )
+            flow.give_up_if(is_former, "several objects that one line has made", Cause.UNSUPPORTED)
+        return NONE
+
+    flow.dispatch(compare, flow.variables.get((HEAP, (owner.type, None)), UNBOUND))
+
+
+def _find_in_class(kind: type, name: str) -> Any:
+    return next((vars(base)[name] for base in kind.__mro__ if name in vars(base)), ABSENT)

@@ -1,0 +1,27 @@
+"""What a search asks of the compiler. The same kernel and plan always give the same code."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from zlb.kernels.functions.compiler.values import WORD_MAX, Int, Site
+from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS, CpuVariant
+
+ALL_INTEGERS = Int(0, WORD_MAX)
+
+
+@dataclass(frozen=True)
+class Plan:
+    """The choices for one translation."""
+
+    widths: Mapping[Site, int] = field(default_factory=dict)
+    """The bits of the operations that get more than a word. A text that grows there gets a quarter as many bytes."""
+    variables: tuple[int, ...] = ()
+    """The places of the parameters that are not compiled as constants."""
+    has_text: bool = False
+    """Whether text, hashes and seeded `random` are compiled. Only such code may get lanes."""
+    has_lanes: bool = True
+    variant: CpuVariant = VARIANTS["generic"]
+    integers: Int = ALL_INTEGERS
+    """Those that the code is given."""

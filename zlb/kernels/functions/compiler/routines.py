@@ -1,0 +1,112 @@
+"""The compression functions of hashes as LLVM IR, for one integer or a vector. They are the built-in kernels' rounds.
+
+A kernel only calls them, so neither its passes nor LLVM's optimiser see their thousands of instructions. They are
+inlined afterwards, in the order in which `zlb.kernels.hashes.functions` adds their terms.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from zlb.kernels.hashes.functions.fips180 import SHA1, SHA256, SHA512
+from zlb.kernels.hashes.functions.hash_function import HashFunction, compress
+from zlb.kernels.hashes.functions.md5 import MD5
+
+FUNCTIONS = {function.name: function for function in (MD5, SHA1, SHA256, SHA512)}
+SIZES = {"md5": 500, "sha1": 1100, "sha256": 2200, "sha512": 2800}
+"""The approximate number of instructions for a block."""
+INLINED_SIZE_MAX = 7000
+"""Further blocks call one function for all inputs, as LLVM needs about half a second for 1,000 instructions."""
+ATTRIBUTES = '"no-builtins" "prefer-vector-width"="512" "min-legal-vector-width"="512"'
+
+
+class Routine(NamedTuple):
+    """One block of a hash, specialised for the words that are constant."""
+
+    algorithm: str
+    inputs: tuple[int | None, ...]
+    """The state and then the block, with None for each argument."""
+    is_inlined: bool
+
+    @property
+    def function(self) -> HashFunction:
+        return FUNCTIONS[self.algorithm]
+
+    def format_result(self, lanes: int) -> str:
+        return "{" + ", ".join([self._format_word(lanes)] * len(self.function.initial)) + "}"
+
+    def declare(self, name: str, lanes: int) -> str:
+        arguments = ", ".join([self._format_word(lanes)] * self.inputs.count(None))
+        return f"declare {self.format_result(lanes)} {name}({arguments}) nounwind willreturn memory(none)"
+
+    def define(self, name: str, lanes: int) -> str:
+        word, result = self._format_word(lanes), self.format_result(lanes)
+        inputs = [f"%a{at}" if one is None else one for at, one in enumerate(self.inputs)]
+        writer, count = _Writer(self.function, word, lanes), len(self.function.initial)
+        whole = "poison"
+        for at, value in enumerate(compress(writer, self.function, inputs[:count], inputs[count:])):
+            whole = writer.emit(f"insertvalue {result} {whole}, {word} {writer.spell(value)}, {at}")
+        arguments = ", ".join(f"{word} {one}" for one in inputs if isinstance(one, str))
+        inlining = "alwaysinline" if self.is_inlined else "noinline"
+        head = f"define {result} {name}({arguments}) {inlining} nounwind {ATTRIBUTES} {{"
+        return "\n  ".join([head, *writer.lines, f"ret {result} {whole}"]) + "\n}"
+
+    def _format_word(self, lanes: int) -> str:
+        word = f"i{self.function.word_bits}"
+        return word if lanes == 1 else f"<{lanes} x {word}>"
+
+
+class _Writer:
+    """The operations of `words.Plain`, on integers and SSA registers. It computes those on integers itself."""
+
+    def __init__(self, function: HashFunction, word: str, lanes: int) -> None:
+        self.bits = function.word_bits
+        self.lines: list[str] = []
+        self._plain, self._word, self._lanes = function.plain, word, lanes
+
+    def emit(self, instruction: str) -> str:
+        self.lines.append(f"%r{len(self.lines)} = {instruction}")
+        return f"%r{len(self.lines) - 1}"
+
+    def spell(self, value: int | str) -> str:
+        return f"splat (i{self.bits} {value})" if isinstance(value, int) and self._lanes > 1 else str(value)
+
+    def add(self, *terms: Any) -> Any:
+        constant = self._plain.add(0, *(term for term in terms if isinstance(term, int)))
+        registers = [term for term in terms if isinstance(term, str)]
+        if not registers:
+            return constant
+        total = self._apply("add", registers[0], constant) if constant else registers[0]
+        for term in registers[1:]:
+            total = self._apply("add", total, term)
+        return total
+
+    def rotr(self, x: Any, n: int) -> Any:
+        if isinstance(x, int):
+            return self._plain.rotr(x, n)
+        word = self._word
+        suffix = f"i{self.bits}" if self._lanes == 1 else f"v{self._lanes}i{self.bits}"
+        return self.emit(f"call {word} @llvm.fshr.{suffix}({word} {x}, {word} {x}, {word} {self.spell(n)})")
+
+    def shr(self, x: Any, n: int) -> Any:
+        return x >> n if isinstance(x, int) else self._apply("lshr", x, n)
+
+    def parity(self, x: Any, y: Any, z: Any) -> Any:
+        return self._xor(self._xor(z, y), x)  # the first is usually the last to be known
+
+    def ch(self, x: Any, y: Any, z: Any) -> Any:
+        return self._xor(z, self._and(x, self._xor(y, z)))
+
+    def maj(self, x: Any, y: Any, z: Any) -> Any:
+        return self._xor(self._and(x, self._xor(y, z)), self._and(y, z))
+
+    def _xor(self, x: Any, y: Any) -> Any:
+        if isinstance(x, int) and isinstance(y, int):
+            return x ^ y
+        return self._apply("xor", x, y) if x and y else x or y
+
+    def _and(self, x: Any, y: Any) -> Any:
+        return x & y if isinstance(x, int) and isinstance(y, int) else self._apply("and", x, y)
+
+    def _apply(self, opcode: str, x: Any, y: Any) -> str:
+        return self.emit(f"{opcode} {self._word} {self.spell(x)}, {self.spell(y)}")

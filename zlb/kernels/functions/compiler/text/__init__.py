@@ -1,0 +1,13 @@
+"""Strings, bytes and hashes. A text lies in registers, so that it can be tested in vectors: see `values.Text`.
+
+words.py        rows of bytes in 32-bit words
+strings.py      constants, joining, slices and comparison
+scans.py        searching, counting and classes of characters
+digits.py       integers as digits, and back
+formats.py      format specifications, `%` and `str.format`
+binary.py       encodings, `to_bytes` and `struct`
+letters.py      `sorted` of a string, and small sets
+hashing.py      the padding and the blocks of a hash
+library.py      the functions and classes that are written in Python
+methods.py      the tables of all these
+"""

@@ -1,0 +1,268 @@
+"""Functions of text, and the objects of hashlib and hmac, in the Python that the compiler translates.
+
+zlb never calls them. Those that have no body are defined in `methods.py`.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from zlb.kernels.functions.compiler.library import MISSING, unsupported
+
+
+def list_spaces(text: Any) -> Any:
+    """Return the characters that `strip` removes by default."""
+
+
+def make_byte(number: Any) -> Any:
+    """Return `bytes([number])`."""
+
+
+def read_letters(items: Any) -> Any:
+    """Return a list that `sorted` has made of a string as a string, and None for any other value."""
+
+
+def make_empty_set() -> Any:
+    """Return `set()`."""
+
+
+def open_set(members: Any) -> Any:
+    """Return a set or a frozenset as a set."""
+
+
+def add_member(members: Any, member: Any) -> Any:
+    """Return `members | {member}`."""
+
+
+def name_hash(choice: Any) -> Any:
+    """Return the name of a hash that is given by its name or its constructor, or give up."""
+
+
+def compute_digest(algorithm: Any, message: Any) -> Any:
+    """Return the digest of bytes."""
+
+
+def mask_key(key: Any, byte: Any) -> Any:
+    """Return the xor of each byte of a key with that byte."""
+
+
+# Strings and bytes
+
+
+def join(separator: Any, items: Any, /) -> Any:
+    letters = read_letters(items)
+    if letters is not None and separator == "":
+        return letters
+    text, is_first = separator * 0, True
+    for item in items:
+        text = text + item if is_first or not separator else text + separator + item
+        is_first = False
+    return text
+
+
+def fill_with_zeros(text: Any, width: Any, /) -> Any:
+    zero, minus, plus = ("0", "-", "+") if type(text) is str else (b"0", b"-", b"+")
+    if may_contain(text, minus + plus) and text.startswith((minus, plus)):
+        return text[:1] + text[1:].rjust(width - 1, zero)
+    return text.rjust(width, zero)
+
+
+def may_contain(text: Any, letters: Any) -> Any:
+    """Return False if the type of a text excludes all these constant characters."""
+
+
+def count_leading(text: Any, letters: Any) -> Any:
+    if letters is None:
+        letters = list_spaces(text)
+    if type(letters) is not type(text):
+        raise TypeError
+    count = 0
+    for letter in text:
+        if letter not in letters:
+            break
+        count += 1
+    return count
+
+
+def strip_left(text: Any, letters: Any = None, /) -> Any:
+    return text[count_leading(text, letters) :]
+
+
+def strip_right(text: Any, letters: Any = None, /) -> Any:
+    return text[: len(text) - count_leading(text[::-1], letters)]
+
+
+def strip(text: Any, letters: Any = None, /) -> Any:
+    return strip_right(strip_left(text, letters), letters)
+
+
+def remove_prefix(text: Any, prefix: Any, /) -> Any:
+    return text[len(prefix) :] if text.startswith(prefix + text[:0]) else text
+
+
+def remove_suffix(text: Any, suffix: Any, /) -> Any:
+    return text[: len(text) - len(suffix)] if text.endswith(suffix + text[:0]) else text
+
+
+def replace(text: Any, old: Any, new: Any, /) -> Any:
+    if type(old) is not type(text) or type(new) is not type(text) or not old:
+        unsupported("replace() with these arguments")
+    result, skipped = text * 0, 0
+    for at, _ in enumerate(text):
+        if skipped > 0:
+            skipped -= 1
+        elif text[at : at + len(old)] == old:
+            result, skipped = result + new, len(old) - 1
+        else:
+            result += text[at : at + 1]
+    return result
+
+
+def split(text: Any, sep: Any) -> Any:
+    if type(sep) is not type(text) or not sep:
+        unsupported("split() with this separator")
+    parts, first = [], 0
+    while (end := text.find(sep, first)) >= 0:
+        parts.append(text[first:end])
+        first = end + len(sep)
+    parts.append(text[first:])
+    return parts
+
+
+def make_bytes(source: Any = b"", /, encoding: Any = MISSING) -> Any:
+    if type(source) is str and encoding is not MISSING:
+        return source.encode(encoding)
+    if type(source) is str or encoding is not MISSING:
+        raise TypeError
+    if type(source) is bytes:
+        return source
+    if type(source) is int:
+        if source < 0:
+            raise ValueError
+        return b"\0" * source
+    if is_buffer(source):
+        unsupported("bytes() of an array")
+    data = b""
+    for number in source:
+        data += make_byte(number)
+    return data
+
+
+def is_buffer(value: Any) -> Any:
+    """Return whether a value is a NumPy array, whose memory `bytes` would copy."""
+
+
+def hexlify(data: Any, /) -> Any:
+    if type(data) is not bytes:
+        unsupported("hexlify() of anything but bytes")
+    return data.hex().encode()
+
+
+def unhexlify(text: Any, /) -> Any:
+    digits = text.decode() if type(text) is bytes else text
+    if digits and not digits.isalnum():
+        raise ValueError
+    return bytes.fromhex(digits)
+
+
+# Sets
+
+
+def make_set(items: Any = (), /) -> Any:
+    if is_set(items):
+        return open_set(items)
+    members = make_empty_set()
+    for item in items:
+        members = add_member(members, item)
+    return members
+
+
+def is_set(value: Any) -> Any:
+    """Return whether a value is a set or a frozenset."""
+
+
+def is_subset(members: Any, others: Any, /) -> Any:
+    return open_set(members) <= make_set(others)
+
+
+def is_superset(members: Any, others: Any, /) -> Any:
+    return open_set(members) >= make_set(others)
+
+
+def is_disjoint(members: Any, others: Any, /) -> Any:
+    return not open_set(members) & make_set(others)
+
+
+# Hashes
+
+
+class Hash:
+    """An object of hashlib. It collects its message, so that each digest sees which blocks are constant."""
+
+    def __init__(self, algorithm: Any, message: Any) -> None:
+        self._algorithm, self._message = algorithm, b"" + message
+
+    def update(self, data: Any, /) -> None:
+        self._message += data
+
+    def copy(self) -> Any:
+        return Hash(self._algorithm, self._message)
+
+    def digest(self) -> Any:
+        return compute_digest(self._algorithm, self._message)
+
+    def hexdigest(self) -> Any:
+        return self.digest().hex()
+
+
+class KeyedHash(Hash):
+    """An object of hmac, as in RFC 2104. Its message begins with the inner key."""
+
+    def __init__(self, algorithm: Any, message: Any, outer_key: Any) -> None:
+        self._algorithm, self._message, self._outer_key = algorithm, message, outer_key
+
+    def copy(self) -> Any:
+        return KeyedHash(self._algorithm, self._message, self._outer_key)
+
+    def digest(self) -> Any:
+        inner = compute_digest(self._algorithm, self._message)
+        return compute_digest(self._algorithm, self._outer_key + inner)
+
+
+def new_hash(name: Any, data: Any = b"", *, usedforsecurity: Any = True) -> Any:
+    if type(name) is not str:
+        raise TypeError
+    return Hash(name_hash(name), data)
+
+
+def new_md5(data: Any = b"", /, *, usedforsecurity: Any = True) -> Any:
+    return Hash("md5", data)
+
+
+def new_sha1(data: Any = b"", /, *, usedforsecurity: Any = True) -> Any:
+    return Hash("sha1", data)
+
+
+def new_sha256(data: Any = b"", /, *, usedforsecurity: Any = True) -> Any:
+    return Hash("sha256", data)
+
+
+def new_sha512(data: Any = b"", /, *, usedforsecurity: Any = True) -> Any:
+    return Hash("sha512", data)
+
+
+def new_hmac(key: Any, msg: Any = None, digestmod: Any = "") -> Any:
+    algorithm = name_hash(digestmod)
+    size = 128 if algorithm == "sha512" else 64
+    secret = compute_digest(algorithm, key) if len(key) > size else key[:size]
+    block = secret.ljust(size, b"\0")
+    message = mask_key(block, 0x36) + (b"" if msg is None else msg)
+    return KeyedHash(algorithm, message, mask_key(block, 0x5C))
+
+
+def compute_hmac(key: Any, msg: Any, digest: Any) -> Any:
+    return new_hmac(key, b"" + msg, digest).digest()
+
+
+def compare_digests(a: Any, b: Any, /) -> Any:
+    return a.startswith(b + a[:0]) and len(a) == len(b)
