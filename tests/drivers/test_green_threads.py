@@ -62,8 +62,7 @@ for where in 1, endpoint:
                 gevent.sleep(0.01)
             turns.append(True)
             assert large.result() == [0.5] * 40_000
-        if patching.endswith("patch_all()"):
-            assert grid.search("sha256", range(1000), difficulty=1).result()
+        assert grid.search("sha256", range(1000), difficulty=1).result()
 with zlb.Pool(1) as pool:
     called = []
     assert pool.apply_async(abs, [-7], callback=called.append).get() == called[0] == 7

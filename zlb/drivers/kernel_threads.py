@@ -35,7 +35,7 @@ from zlb.drivers.benchmark import RateMeasurement
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.numba_loader import NumbaLoader
 from zlb.drivers.run_executor import RunExecutor
-from zlb.drivers.system.green_threads import has_gevent_threads
+from zlb.drivers.system.green_threads import has_gevent_threads, make_queue
 from zlb.drivers.system.priorities import lower_thread_priority
 from zlb.kernels import load_kernel
 from zlb.kernels.failures import describe_error, describe_failure, read_warnings
@@ -90,7 +90,7 @@ class Workers(RunExecutor):
         self._cheat = fault_injection.read_environment()
         self._uses_numba = uses_numba
         self._numba = NumbaLoader()
-        self._queue: queue.SimpleQueue[tuple[RunId, SearchRange] | None] = queue.SimpleQueue()
+        self._queue: queue.SimpleQueue[tuple[RunId, SearchRange] | None] = make_queue()
         self._closing = threading.Event()
         """Threads that have to pause wait for this."""
         self._lock = threading.Lock()

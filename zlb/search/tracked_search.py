@@ -31,6 +31,7 @@ from zlb.core.timers import NEVER
 from zlb.core.work import TASK_FAMILY, Hit, Oracle, Row, SearchJob, StopRule
 from zlb.drivers.state_dir import State
 from zlb.drivers.stop_token import StopToken
+from zlb.drivers.system.green_threads import make_queue
 from zlb.membership.grid_target import GridTarget
 from zlb.protocols.search.coordinator.job_warnings import JobWarnings
 from zlb.protocols.tracker.commands import (
@@ -118,7 +119,7 @@ class TrackedSearch(OpenSearch):
         self._ask_after_ns = ASK_NS
         self._coordinators_reason = ""
         self._leave_at = NEVER if request.timeout_ns is None else time.monotonic_ns() + request.timeout_ns
-        self._woken: queue.SimpleQueue[None] = queue.SimpleQueue()
+        self._woken: queue.SimpleQueue[None] = make_queue()
         self._following = self.enter_context(ExitStack())
         """Until it is closed, requests give up as soon as we have left."""
         self._following.enter_context(self.trackers.giving_up_when(self._has_left))
