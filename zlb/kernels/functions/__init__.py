@@ -2,12 +2,14 @@
 
 Read `search.py` first:
 
-    search.py        runs compiled code, lets Python compute what that leaves, and compiles again if that pays
+    search.py        runs compiled code, and lets Python compute what that leaves
+    loop_choice.py   compiles again if that pays; background.py has its thread
     user_function.py what a result means, and where an exception comes from
     sources.py       the text of a function, checked against the code that is loaded
     references.py    the globals and helpers that it refers to
-    compiler/        translates that text to LLVM's language
+    compiler/        translates that text to LLVM IR
     loops.py         what the search asks of compiled code
     native_loop.py   optimises, caches and calls the translation
+    text_loops.py    decides when code with text is compiled, and for which integers
     numba_loop.py    the second choice, for kernels that need numba; the other numba_*.py serve it
 """

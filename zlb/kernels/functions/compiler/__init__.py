@@ -8,23 +8,30 @@ product depend only on the low bits of its operands.
 
 Compiled code changes nothing outside its own memory, so at any point it can *give up*, and Python computes that
 integer from the start. It does so when it needs the whole of a cut value, when Python would raise an exception, and
-at any construct that is not translated. It returns the number of the `Reason`, with which `search.py` can widen the
+at any construct that is not translated. It returns the number of the `Reason`, with which `loop_choice.py` can widen the
 operations that overflowed.
 
-From the bottom up:
+docs/internals/compiler.md follows one kernel through it. From the bottom up:
 
     values.py        the types that are inferred, and how two of them join
     code.py          basic blocks and instructions as text; giving up
+    plans.py         what a search asks for: widths, text, lanes
+    routines.py      the rounds of hashes, as functions of their own
     flow.py          branches and loops, which join the variables' types
-    integers.py      Python's integers; division.py divides them
+    integers.py      Python's integers; division.py divides them, and modular.py serves `pow(a, b, m)`
     floats.py        floats, and the C library's functions for them
     constants.py     the user's globals as values and tables
     memory.py        the lists and arrays that a kernel makes
     sequences.py     tuples, ranges, lists and arrays
+    objects.py       attributes, methods, and the objects that a kernel makes
+    text/            strings, bytes and hashes
+    twister.py       seeded `random`
     library.py       built-in functions that are written in Python, and translated like the user's
     numbers.py       operators on numbers, including NumPy's; operators.py has those on other types
     intrinsics.py    the other built-in functions, and the table of all
     scopes.py        names
     expressions.py   the walk over the syntax tree, with statements.py and calls.py
-    program.py       repeats that walk until no type changes, and adds the search loop
+    program.py       repeats that walk until no type changes
+    vectors/         rewrites the result, so that each lane of a vector tests one integer
+    module.py        adds the search loop
 """
