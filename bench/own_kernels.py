@@ -1,7 +1,8 @@
 """Users' own kernels: their rates against C, hand-written numba and an earlier release; their start and memory; whole
 searches in Python and on peers.
 
-The first rates are those of one thread, in CPU time. The part `c` needs gcc, and `release` an earlier checkout:
+The first rates are those of one thread, in CPU time. The part `c` needs gcc, `power` gmpy2, and `release` an
+earlier checkout:
 
     mkdir old && git archive COMMIT zlb | tar x -C old && python bench/own_kernels.py --against old
 """
@@ -15,16 +16,20 @@ import shutil
 import statistics
 import subprocess
 import sys
-from collections.abc import Callable
+import tempfile
+from collections.abc import Callable, Iterable
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 
 import click
-from support import common, own_kernel_grids, own_puzzles, own_puzzles_numba
+from support import common, own_kernel_grids, own_puzzles, own_puzzles_numba, own_text_puzzles
 
 WITH_TWINS = ("java_random", "splitmix64", "fnv32", "fermat", "collatz", "crc32_table", "xorshift32")
 FAST_IN_NUMBA = ("collatz", "trial_division", "digit_sum", "negative_divisors", "shuffle", "sorted_digits")
-PARTS = ("c", "release", "start", "memory", "python", "peers")
+TEXT_IN_NUMBA = ("palindrome", "truncatable", "seeded")
+PARTS = ("c", "text", "power", "short", "release", "start", "memory", "python", "peers", "text-peers")
+NEEDS = {"c": "gcc", "power": "gmpy2", "release": "--against"}
 SCRIPT = Path(own_puzzles.__file__)
 CHECKOUT = common.HERE.parent
 
@@ -59,9 +64,30 @@ def compare_with_c(seconds: float) -> dict[str, float]:
     return figures
 
 
+def compare_with_rivals(names: Iterable[str], seconds: float) -> dict[str, float]:
+    """Each kernel of `own_text_puzzles` has a new process and an empty cache."""
+    figures = {}
+    for name in names:
+        with tempfile.TemporaryDirectory() as cache:
+            command = [sys.executable, "-P", own_text_puzzles.__file__, name, str(seconds)]
+            found = json.loads(subprocess.check_output(command, env=os.environ | {"ZLB_KERNEL_DIR": cache}))
+        figures |= {f"{name}: {what}": value for what, value in found.items()}
+    return figures
+
+
+def measure_short_search() -> dict[str, float]:
+    seconds = own_kernel_grids.time_short_search(own_text_puzzles.block_header)
+    return {"a search that a plain loop ends in 1 s: s": seconds}
+
+
+def measure_text_on_peers(seconds: float) -> dict[str, float]:
+    share = own_kernel_grids.measure_share_on_peers(own_text_puzzles.sha256_zeros, seconds)
+    return {"SHA-256 on two new peers: rate / the local rate": share}
+
+
 def compare_with_release(release: Path, seconds: float) -> dict[str, float]:
     figures = {}
-    for name in FAST_IN_NUMBA:
+    for name in dict.fromkeys((*WITH_TWINS, *FAST_IN_NUMBA, *TEXT_IN_NUMBA)):
         now, then = (run_puzzle(checkout, name, seconds)["rate"] for checkout in (CHECKOUT, release))
         figures[f"{name}: rate / the release's"] = now / then
     return figures
@@ -106,7 +132,7 @@ def measure_peers(seconds: float) -> dict[str, float]:
     help="Holds an earlier zlb/.",
 )
 @click.option("--overflows", default=10_000_000, show_default=True, help="For the part `memory`.")
-@click.option("--search-seconds", default=60.0, show_default=True, help="For the parts `python` and `peers`.")
+@click.option("--search-seconds", default=60.0, show_default=True, help="Of whole searches.")
 @common.options(rounds=3, seconds=0.3, of="Of each rate.")
 def main(
     parts: tuple[str, ...],
@@ -120,14 +146,19 @@ def main(
     measures: dict[str, Callable[[], dict[str, float]]] = {}
     if shutil.which("gcc"):
         measures["c"] = partial(compare_with_c, seconds)
+    measures["text"] = partial(compare_with_rivals, own_text_puzzles.TEXT_TRIALS, seconds)
+    if find_spec("gmpy2"):
+        measures["power"] = partial(compare_with_rivals, own_text_puzzles.POWER_TRIALS, seconds)
+    measures["short"] = measure_short_search
     if against is not None:
         measures["release"] = partial(compare_with_release, against, seconds)
     measures["start"] = partial(measure_start, against)
     measures["memory"] = partial(measure_memory, overflows)
     measures["python"] = partial(measure_python, search_seconds)
     measures["peers"] = partial(measure_peers, search_seconds)
+    measures["text-peers"] = partial(measure_text_on_peers, search_seconds)
     if missing := [part for part in parts if part not in measures]:
-        raise click.UsageError(f"the part {missing[0]} needs {'gcc' if missing[0] == 'c' else '--against'}")
+        raise click.UsageError(f"the part {missing[0]} needs {NEEDS[missing[0]]}")
     found = common.measure_parts(measures, parts, rounds)
     common.print_figures(found)
     if save:

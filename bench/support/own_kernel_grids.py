@@ -6,7 +6,7 @@ import hashlib
 import os
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
 from multiprocessing import get_context
@@ -17,20 +17,23 @@ import zlb
 from zlb.drivers.process_setup import KERNEL_DIR_VARIABLES
 from zlb.drivers.runtime import count_cores
 from zlb.kernels import Kernel
+from zlb.kernels.function_kernel import FunctionKernel
 
 PEERS = 2
 FIRST = 10**9
 ENDLESS = range(FIRST, 2**62)
 BLOCK = 10_000
 """Integers of a plain loop between two looks at the clock."""
+COMPILING_S = 5
+"""By then, a search has its code in the cache."""
 SETTLE_S = 10
 """A new peer measures its own speed first, which would take a core from the search."""
 
 
 @zlb.kernel
 def needs_python(n: int) -> bool:
-    """No compiler takes hashlib."""
-    return hashlib.md5(b"%d" % n).hexdigest().startswith("0000000")
+    """No compiler takes this hash."""
+    return hashlib.blake2s(b"%d" % n).hexdigest().startswith("0000000")
 
 
 def time_first_search(kernel: Kernel, size: int, **params: object) -> float:
@@ -42,10 +45,23 @@ def time_first_search(kernel: Kernel, size: int, **params: object) -> float:
             return time.perf_counter() - began
 
 
+def time_short_search(kernel: FunctionKernel) -> float:
+    """Return the seconds of a local search with an empty cache, for as many integers as a plain loop tests in one."""
+    size = int(_measure_plain_loop(1, kernel.function))
+    with (
+        tempfile.TemporaryDirectory() as cache,
+        patch.dict(os.environ, ZLB_KERNEL_DIR=cache),
+        zlb.Grid(PEERS) as grid,
+    ):
+        began = time.perf_counter()
+        grid.search(kernel, range(FIRST, FIRST + size), until="all").result()
+        return time.perf_counter() - began
+
+
 def measure_share_on_peers(kernel: Kernel, seconds: float, **params: object) -> float:
     """Return the rate of two new peers of one slot, their start included, as a share of that of two local threads."""
     with zlb.Grid(PEERS) as grid:
-        _measure_rate(grid, kernel, 1, params)  # compiles
+        _measure_rate(grid, kernel, COMPILING_S, params)
         local = _measure_rate(grid, kernel, seconds, params)
     with _open_new_peers() as (endpoints, state_dir), zlb.Grid(*endpoints, state_dir=state_dir) as grid:
         return _measure_rate(grid, kernel, seconds, params) / local
@@ -85,8 +101,8 @@ def _measure_rate(grid: zlb.Grid, kernel: Kernel, seconds: float, params: dict[s
     return per_s
 
 
-def _measure_plain_loop(seconds: float) -> float:
-    function = needs_python.function
+def _measure_plain_loop(seconds: float, function: Callable[[int], object] | None = None) -> float:
+    function = function or needs_python.function
     began = time.perf_counter()
     start = FIRST
     while time.perf_counter() - began < seconds:

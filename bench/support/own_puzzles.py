@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 import sys
 import time
 import zlib
@@ -133,6 +134,33 @@ def overflowing(n: int) -> int:
     """Makes an array, and then exceeds the widest integers."""
     deck = np.arange(52)
     return (n + 2**62) ** 9 % 1_000_003 == int(deck[n % 52]) + 2**20
+
+
+@zlb.kernel
+def palindrome(n: int) -> bool:
+    return str(n) == str(n)[::-1]
+
+
+@zlb.kernel
+def truncatable(n: int) -> bool:
+    """Text, and then a loop whose length varies greatly."""
+    if "0" in str(n) or n < 2:
+        return False
+    divisor = 2
+    while divisor * divisor <= n:
+        if n % divisor == 0:
+            return False
+        divisor += 1
+    return str(n)[0] == "7"
+
+
+@zlb.kernel
+def seeded(n: int) -> bool:
+    random.seed(n)
+    total = 0
+    for _ in range(100):
+        total += random.randint(1, 6)
+    return total > 400
 
 
 def measure_rate(count_hits: Callable[[int], int], seconds: float) -> tuple[float, int, int]:
