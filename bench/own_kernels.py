@@ -66,7 +66,7 @@ def compare_with_c(seconds: float) -> dict[str, float]:
 
 def compare_with_rivals(names: Iterable[str], seconds: float) -> dict[str, float]:
     """Each kernel of `own_text_puzzles` has a new process and an empty cache."""
-    figures = {}
+    figures: dict[str, float] = {}
     for name in names:
         with tempfile.TemporaryDirectory() as cache:
             command = [sys.executable, "-P", own_text_puzzles.__file__, name, str(seconds)]

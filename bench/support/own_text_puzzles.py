@@ -83,7 +83,7 @@ def word_in_list(n: int) -> bool:
 
 @zlb.kernel
 def palindromes(n: int) -> bool:
-    return str(n) == str(n)[::-1] and bin(n)[2:] == bin(n)[2:][::-1]
+    return str(n) == str(n)[::-1] and f"{n:b}" == f"{n:b}"[::-1]
 
 
 @zlb.kernel

@@ -51,6 +51,8 @@ COMPILING_S = 4.0
 REVIEW_NS = 30_000_000
 """Python's time after which its share is reviewed. Compiling again takes a few times as long."""
 PYTHON_SHARE_MAX = 0.1
+TEXT_SHARE_MAX = 0.5
+"""Python may keep a rare text. LLVM vectorises a cheap test before it better than lanes do."""
 VARIABLES_NS = 1_000_000_000
 """Several times as long as compiling takes."""
 SINGLE_WIDENINGS_MAX = 4
@@ -134,6 +136,8 @@ class LoopChoice:
                     self._start_compiler(partial(self._improve, costliest, share))
 
     def _improve(self, reason: Reason, python_share: float) -> None:
+        if reason.cause is Cause.TEXT and python_share <= TEXT_SHARE_MAX:
+            return
         if reason.cause is Cause.TEXT:
             obstacle = self._text_obstacle = self._text_obstacle or self._add_text()
         else:

@@ -1,6 +1,6 @@
 """The functions of `random` for a kernel that needs numba for something else. numba's own would draw other numbers.
 
-Each takes the state of `compiler/twister.py` first. They raise for whatever they do not cover, such as a draw before the
+Each takes a state of `compiler/twister.py` first. They raise for whatever they do not cover, such as a draw before the
 seed, so that Python computes that integer. Importing this module imports numba.
 """
 

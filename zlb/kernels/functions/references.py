@@ -35,7 +35,10 @@ class KernelVariables:
     def list_changed(self) -> list[str]:
         """Return the variables that now have another value, except those that the kernel assigns itself."""
         now = list(_walk(self._function))
-        functions = [value for _, value in self._references if type(value) is FunctionType]
+        reached = [value for _, value in self._references if type(value) is FunctionType]
+        functions = [
+            one for one in reached if one.__name__ != "__init__"
+        ]  # which assigns only to a new object
         steps = [
             step
             for one in functions
@@ -127,7 +130,7 @@ def _list_methods(kind: type, attributes: frozenset[str]) -> tuple[list[Referenc
     methods = []
     for base in kind.__mro__:
         for name, member in () if is_library(base.__module__) else list(vars(base).items()):
-            function = member.fget if type(member) is property else member
+            function: Any = member.fget if type(member) is property else member
             function = function.__func__ if type(function) in (staticmethod, classmethod) else function
             if type(function) is FunctionType and "-packages" not in function.__code__.co_filename:
                 methods.append(Reference(name, function))

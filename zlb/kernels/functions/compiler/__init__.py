@@ -8,8 +8,8 @@ product depend only on the low bits of its operands.
 
 Compiled code changes nothing outside its own memory, so at any point it can *give up*, and Python computes that
 integer from the start. It does so when it needs the whole of a cut value, when Python would raise an exception, and
-at any construct that is not translated. It returns the number of the `Reason`, with which `loop_choice.py` can widen the
-operations that overflowed.
+at any construct that is not translated. It returns the number of the `Reason`, with which `loop_choice.py` can widen
+the operations that overflowed.
 
 docs/internals/compiler.md follows one kernel through it. From the bottom up:
 

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import ast
 import inspect
+import random
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
 from inspect import Parameter
-from types import FunctionType, MethodType
+from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from zlb.kernels.functions.compiler import intrinsics, objects, twister
 from zlb.kernels.functions.compiler.constants import lift
 from zlb.kernels.functions.compiler.expressions import NO_KEYWORDS
-from zlb.kernels.functions.compiler.flow import HEAP, Flow, Variable
+from zlb.kernels.functions.compiler.flow import HEAP, Flow
 from zlb.kernels.functions.compiler.scopes import Scope, is_written_here, list_own_nodes, list_variables
 from zlb.kernels.functions.compiler.statements import Statements
 from zlb.kernels.functions.compiler.values import (
@@ -28,13 +29,12 @@ from zlb.kernels.functions.compiler.values import (
     require_data,
     split_record,
 )
-from zlb.kernels.functions.references import is_library, name_random_function
+from zlb.kernels.functions.references import is_library
 from zlb.kernels.functions.sources import Definition, find_definition
 from zlb.kernels.functions.user_function import UserFunction
 
 SITE_LENGTH_MAX = 100
 """Limits the depth of calls. The library calls itself for nested sequences, which may contain themselves."""
-GENERATOR: Variable = HEAP, "random"
 NO_SOURCE = "a function whose source cannot be read, or has changed since its import"
 
 
@@ -105,8 +105,8 @@ class Calls:
         self, text: str, callee: Any, arguments: Sequence[Value], keywords: dict[str, Value]
     ) -> Value:
         """Call something that has no translation of its own."""
-        if name := name_random_function(callee):
-            return self._draw(text, name, arguments, keywords)
+        if type(callee) in (MethodType, BuiltinMethodType) and type(callee.__self__) is random.Random:
+            return self._draw(text, callee, arguments, keywords)
         if objects.is_plain(callee):
             return self._construct(text, callee, arguments, keywords)
         if type(callee) is MethodType:
@@ -129,21 +129,21 @@ class Calls:
             flow.give_up(f"{text}, whose `__init__` returns something")
         return instance
 
-    def _draw(self, text: str, name: str, arguments: Sequence[Value], keywords: dict[str, Value]) -> Value:
-        """Call a function of the module `random`. Its generator is made by an integer's first seed."""
-        flow, method = self._flow, vars(twister.Random).get(name)
+    def _draw(self, text: str, callee: Any, arguments: Sequence[Value], keywords: dict[str, Value]) -> Value:
+        """Call a method of a global generator, such as that of the module `random`. A seed makes its stand-in."""
+        flow, method = self._flow, vars(twister.Random).get(callee.__name__)
+        variable = HEAP, id(callee.__self__)
+        if method is None:
+            flow.give_up(text)
 
         def call_method(generator: Value) -> Value:
-            if generator != UNBOUND and method is not None:
-                return self._call_function(text, method, [generator, *arguments], keywords)
-            if name != "seed" or keywords.keys() - {"a"}:
-                flow.give_up(f"{text} before a seed" if method else text)
-            flow.variables[GENERATOR] = self._construct(
-                text, twister.Random, [*arguments, *keywords.values()], {}
-            )
-            return NONE
+            if generator == UNBOUND:
+                if method is not twister.Random.seed:
+                    flow.give_up(f"{text} before a seed")
+                generator = flow.variables[variable] = objects.create(flow, twister.Random)
+            return self._call_function(text, method, [generator, *arguments], keywords)
 
-        return flow.dispatch(call_method, flow.variables.get(GENERATOR, UNBOUND))
+        return flow.dispatch(call_method, flow.variables.get(variable, UNBOUND))
 
     def _call_function(
         self, text: str, function: Any, arguments: Sequence[Value], keywords: dict[str, Value]

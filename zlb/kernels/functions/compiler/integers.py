@@ -161,8 +161,9 @@ def count_ones(flow: Flow, a: Value, /) -> Value:
 def measure_length(flow: Flow, a: Value, /) -> Value:
     size = find_magnitude(flow, a)
     width = size.bounds.width
-    length = flow.emit(f"sub i{width} {width}, {count_leading_zeros(flow, size.parts[0], width)}")
-    return narrow_bits(flow, length, width, Int(size.bounds.lo.bit_length(), size.bounds.hi.bit_length()))
+    zeros = narrow_bits(flow, count_leading_zeros(flow, size.parts[0], width), width, Int(0, width))
+    length = flow.emit(f"sub i64 {width}, {zeros.parts[0]}")
+    return Value(Int(size.bounds.lo.bit_length(), size.bounds.hi.bit_length()), (length,))
 
 
 def count_trailing_zeros(flow: Flow, a: Value, /) -> Value:

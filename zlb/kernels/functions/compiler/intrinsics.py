@@ -84,6 +84,8 @@ def find_method(owner: Value, name: str) -> Member | None:
         return _bind(Method(LIST_CHANGES[name]), owner)
     if isinstance(owner.type, Known) and kind is type and (owner.constant, name) in methods.CLASS_METHODS:
         return _bind(Method(methods.CLASS_METHODS[owner.constant, name], getattr(owner.constant, name)))
+    if kind is random.Random and name in vars(twister.Random):
+        return Member(Value(Known(getattr(owner.constant, name, None))))
     translation = METHODS.get((np.integer if kind in NUMPY_INTEGERS else kind, name))
     is_constant = strings.is_text(owner) and strings.read_plain(owner) is not strings.VARYING
     if is_constant and type(vars(kind).get(name)) is MethodDescriptorType and name not in methods.SIZED:

@@ -27,8 +27,10 @@ from zlb.kernels.functions.compiler.values import (
 from zlb.kernels.functions.references import is_library
 
 ABSENT = object()
-PLAIN_LOOKUPS = [kind.__getattribute__ for kind in (object, type, tuple, SimpleNamespace)]
-STORED = (MemberDescriptorType, type(namedtuple("Pair", "first").first))
+PLAIN_LOOKUPS = [
+    kind.__getattribute__ for kind in (object, type, tuple, list, dict, int, str, SimpleNamespace)
+]
+STORED = (MemberDescriptorType, type(vars(namedtuple("Pair", "first"))["first"]))
 """The descriptors of slots and of a named tuple's fields. They only read the object."""
 HOOKS = ("__new__", "__setattr__", "__getattribute__", "__del__", "__slots__")
 

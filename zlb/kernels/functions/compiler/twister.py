@@ -75,16 +75,21 @@ def draw_bits(state: Any, bits: Any) -> Any:
 
 
 class Random:
-    """Stands for `random.Random`. One of these also stands for the module's own generator."""
+    """Stands for `random.Random`. One of these also stands for a global generator that the kernel seeds."""
+
+    _state: Any = None
+    """Until the seed, so that a draw gives up."""
 
     def __init__(self, x: Any = None) -> None:
-        require_text()
-        self._state = np.zeros(WORDS + 1, np.uint32)
-        self.seed(x)
+        if x is not None:
+            self.seed(x)
 
     def seed(self, a: Any = None) -> None:
         if not isinstance(a, int) or abs(a) >= 2**64:
             unsupported("a seed that is no integer of 64 bits")
+        require_text()
+        if self._state is None:
+            self._state = np.zeros(WORDS + 1, np.uint32)
         fill_state(self._state, abs(a) & MASK, abs(a) >> 32 & MASK)
 
     def random(self) -> Any:

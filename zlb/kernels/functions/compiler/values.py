@@ -21,7 +21,7 @@ WORD = 64
 WORD_MAX = 2**63 - 1
 TEXT_MAX = 4096
 """The bytes of a text. Constant ones cost no instructions."""
-JOINED_MAX = {str: 64, bytes: 16}
+JOINED_MAX: dict[type, int] = {str: 64, bytes: 16}
 """Constants up to these lengths join to a `Text`. Longer ones stay apart, as they may be tables."""
 ASCII, ANY_BYTE = 2**128 - 1, 2**256 - 1
 """Values of `Text.codes`."""
@@ -273,7 +273,7 @@ class Record:
 
 @dataclass(frozen=True)
 class Array:
-    """Numbers or texts in contiguous rows: a NumPy array, or a global list, tuple or bytes. It has an address and a shape."""
+    """Numbers or texts in contiguous rows: a NumPy array or a global sequence. It has an address and a shape."""
 
     kinds: tuple[type, ...]
     """The class of the whole, of each row and so on: one for each dimension."""

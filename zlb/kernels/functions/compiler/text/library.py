@@ -61,8 +61,8 @@ def join(separator: Any, items: Any, /) -> Any:
 
 
 def fill_with_zeros(text: Any, width: Any, /) -> Any:
-    zero, minus, plus = ("0", "-", "+") if type(text) is str else (b"0", b"-", b"+")
-    if may_contain(text, minus + plus) and text.startswith((minus, plus)):
+    zero, signs = ("0", "+-") if type(text) is str else (b"0", b"+-")
+    if may_contain(text, signs) and text.startswith((signs[:1], signs[1:])):
         return text[:1] + text[1:].rjust(width - 1, zero)
     return text.rjust(width, zero)
 

@@ -95,8 +95,10 @@ def read_plain(value: Value) -> Any:
         case Record(kind) if kind is tuple:
             items = tuple(map(read_plain, split_record(value)))
             return VARYING if any(item is VARYING for item in items) else items
-    number, kind = read_constant(value), value.type.kind
-    return kind(number) if number is not None and kind in SCALARS else VARYING
+    number = read_constant(value)
+    if number is None or value.type.kind not in SCALARS:
+        return VARYING
+    return bool(number) if value.type.kind is bool else number
 
 
 def read_option(flow: Flow, value: Value, what: str) -> str:
@@ -158,7 +160,7 @@ def concatenate(flow: Flow, a: Value, b: Value) -> Value:
 
 def repeat(flow: Flow, text: Value, times: Value) -> Value:
     text, count = open_text(flow, text, allows_utf8=True), read_count(flow, times)
-    whole = reduce(partial(concatenate, flow), [text] * count.bounds.hi, make_text(text.type.kind()))
+    whole = reduce(partial(concatenate, flow), [text] * count.bounds.hi, make_text(text.text.kind()))
     length = calculate(flow, "mul", measure(flow, text), count)
     return build(flow, text.type.kind, length, words.cut(flow, read_row(whole), length), text.text.codes)
 

@@ -6,7 +6,7 @@ Nothing here branches or touches memory. Operations on literals are folded, so a
 from __future__ import annotations
 
 import operator
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from zlb.kernels.functions.compiler.code import FALSE, TRUE
 from zlb.kernels.functions.compiler.flow import Flow
@@ -16,7 +16,7 @@ Word = str | int
 ONES = 2**32 - 1
 EACH = 0x01010101
 """Times a byte, this is a word that has it four times."""
-FOLDS = {
+FOLDS: dict[str, Callable[[int, int], int]] = {
     "add": operator.add,
     "sub": operator.sub,
     "mul": operator.mul,

@@ -1,4 +1,4 @@
-"""Writes vector instructions: those that have the same form as the scalar one, and loops over the lanes for the rest."""
+"""Writes vector instructions: most have the form of the scalar one, and the rest loop over the lanes."""
 
 from __future__ import annotations
 
