@@ -38,7 +38,7 @@ def test_python_computes_what_nothing_compiles_after_a_warning(load):
     puzzle = load("""
         @zlb.kernel
         def puzzle(n: int, first: int = 0):
-            return hashlib.md5(n.to_bytes(8)).digest()[0] == first
+            return hashlib.blake2s(n.to_bytes(8)).digest()[0] == first
     """)
     assert puzzle.prepare({}).is_mostly_python
     search = puzzle.prepare({"first": 7})
@@ -49,14 +49,14 @@ def test_python_computes_what_nothing_compiles_after_a_warning(load):
 
 
 def test_numba_is_not_loaded_for_a_kernel_that_it_would_refuse(load, tmp_path):
-    load("@zlb.kernel\ndef puzzle(n: int): return hashlib.md5(str(n).encode()).digest()[0] == 0")
+    load("@zlb.kernel\ndef puzzle(n: int): return hashlib.blake2s(str(n).encode()).digest()[0] == 0")
     program = "import mine, sys; mine.puzzle.prepare({}); print('numba' in sys.modules)"
     assert subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True) == "False\n"
 
 
 def test_python_computes_only_the_integers_that_reach_such_a_line(load):
     puzzle = load(
-        "@zlb.kernel\ndef puzzle(n: int): return n % 1000 == 0 and hashlib.md5(bytes(n)).digest()[0] % 2"
+        "@zlb.kernel\ndef puzzle(n: int): return n % 1000 == 0 and hashlib.blake2s(bytes(n)).digest()[0] % 2"
     )
     search = puzzle.prepare({})
     expected = [n for n in range(10_000) if puzzle(n)]
@@ -466,10 +466,10 @@ def test_a_tuple_that_grows_in_a_loop_is_left_to_python(load, step, monkeypatch)
 
 
 def test_a_job_begins_in_python_while_its_kernel_compiles(load, monkeypatch):
-    may_compile, compile_now = threading.Event(), native_loop.NativeLoop.__init__
+    may_compile, compile_now = threading.Event(), native_loop.NativeLoop.compile
     monkeypatch.setattr(loop_choice, "COMPILING_S", 0.01)
     monkeypatch.setattr(
-        native_loop.NativeLoop, "__init__", lambda *given: may_compile.wait() and compile_now(*given) or None
+        native_loop.NativeLoop, "compile", lambda loop: may_compile.wait() and compile_now(loop)
     )
     search = prepare_promptly(load("@zlb.kernel()\ndef puzzle(n: int): return n % 7 == 3"), {})
     assert count_python_calls(partial(list_hits, search, 11)) == ([3, 10], 11)

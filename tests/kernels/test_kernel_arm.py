@@ -3,11 +3,13 @@
 import ctypes
 import functools
 import shutil
+import struct
 import subprocess
 import sys
 from collections.abc import Mapping
 from hashlib import md5, sha256
 from pathlib import Path as File
+from random import Random
 
 import numpy as np
 import pytest
@@ -15,8 +17,10 @@ from llvmlite import binding
 
 from tests.kernels.wide_divisions import divide_by_wide_integers, divide_wide_integers
 from tests.modes.kernels import player
+from tests.modes.kernels.programs import draw_text_kernel
 from tests.support.skips import needs_programs
-from zlb.kernels.functions.compiler.program import Frame
+from zlb.kernels.functions.compiler import module
+from zlb.kernels.functions.compiler.module import Frame
 from zlb.kernels.functions.native_loop import NativeLoop, optimise
 from zlb.kernels.hashes.codegen import compile_cache, cpu_variants, search_loop
 from zlb.kernels.hashes.codegen.cpu_variants import VARIABLE, VARIANTS
@@ -28,6 +32,8 @@ ASSEMBLER, LINKER, EMULATOR = "aarch64-linux-gnu-as", "aarch64-linux-gnu-ld", "q
 TRIPLE = "aarch64-unknown-linux-gnu"
 MEMORY_AT = 0x10000000
 ALIGNED = 64
+ARM_SEEDS = range(16)
+"""Their kernels need no C library."""
 
 pytestmark = [
     pytest.mark.nightly,
@@ -189,29 +195,46 @@ def test_arm_finds_what_hashlib_finds(
     assert {spec.variant.name for spec in called} == {variant}
 
 
-@pytest.mark.parametrize("kernel", [divide_wide_integers, divide_by_wide_integers], ids=lambda one: one.name)
-def test_arm_divides_wide_integers_as_python_does(kernel, tmp_path, monkeypatch):
+def search_on_arm(kernel, start, count, tmp_path, monkeypatch):
+    """Return the results that are not 0, by their integers. The kernel may use an arena and tables, but no C function."""
     player.review_at_once(monkeypatch.setattr)
+    monkeypatch.setattr(module, "list_supported", lambda: [VARIANTS["generic"]])
     programs = []
-    compile_for_this_cpu = NativeLoop.__init__
+    prepare_for_this_cpu = NativeLoop.__init__
 
     def note_program(loop, program, arena_bytes):
         programs.append(program)
-        compile_for_this_cpu(loop, program, arena_bytes)
+        prepare_for_this_cpu(loop, program, arena_bytes)
 
     monkeypatch.setattr(NativeLoop, "__init__", note_program)
-    count = 1000
-    kernel.prepare({}).search(0, count, np.zeros(1, np.uint8), count)  # widens its operations
-    machine = make_machine()
-    link(machine, optimise(programs[-1].format_module(is_x86=False), machine), tmp_path / "search")
+    kernel.prepare({}).search(start, start + count, np.zeros(1, np.uint8), count)  # widens its operations
+    machine, translated = make_machine(), programs[-1].format_module(is_x86=False)
+    link(machine, optimise(translated.text, machine, translated.routines), tmp_path / "search")
 
-    records_at = 8192
-    places = {"stop_flag": MEMORY_AT + 512, "results": MEMORY_AT + 1024, "records": MEMORY_AT + records_at}
-    frame = Frame(count=count, records_max=count, hits_max=count, **places)
-    memory = (bytes(8) + bytes(frame)).ljust(records_at + 16 * (count + 1), b"\0")
+    offsets = {"stop_flag": 512, "addresses": 576, "results": 1024, "records": 8192, "arena": 32768}
+    places = {name: MEMORY_AT + offset for name, offset in offsets.items()}
+    frame = Frame(start=start, count=count, records_max=count, hits_max=count, arena_bytes=2**17, **places)
+    memory = bytearray((bytes(8) + bytes(frame)).ljust(offsets["arena"] + 2**17, b"\0"))
+    for at, table in enumerate(programs[-1].flow.addresses):
+        struct.pack_into("<Q", memory, offsets["addresses"] + 8 * at, MEMORY_AT + len(memory))
+        memory += table.tobytes()
     after = subprocess.check_output([EMULATOR, tmp_path / "search"], input=memory)
-    records = np.frombuffer(after, np.int64, 2 * count, records_at).reshape(count, 2)
-    assert records.tolist() == [[n, kernel(n)] for n in range(count)]
+    stored = Frame.from_buffer_copy(after, 8).record_count
+    return dict(np.frombuffer(after, np.int64, 2 * stored, offsets["records"]).reshape(stored, 2).tolist())
+
+
+@pytest.mark.parametrize("kernel", [divide_wide_integers, divide_by_wide_integers], ids=lambda one: one.name)
+def test_arm_divides_wide_integers_as_python_does(kernel, tmp_path, monkeypatch):
+    assert search_on_arm(kernel, 0, 1000, tmp_path, monkeypatch) == {n: kernel(n) for n in range(1000)}
+
+
+@pytest.mark.parametrize("seed", ARM_SEEDS)
+def test_arm_computes_generated_kernels_with_text_as_python_does(seed, tmp_path, monkeypatch):
+    kernel, start = player.load_puzzle(draw_text_kernel(Random(seed), ()), tmp_path), 10**9 * (seed % 2)
+    with player.using("generic"):
+        results = search_on_arm(kernel, start, 70, tmp_path, monkeypatch)
+    compiled = [n for n in range(start, start + 70) if results.get(n, 0) >= 0]
+    assert compiled and [results.get(n, 0) for n in compiled] == list(map(kernel, compiled))
 
 
 @needs_programs("llvm-mca")

@@ -17,7 +17,7 @@ EARLY_FOLDERS = "tests/modes", "tests/docs", "tests/sim"
 """Some of their files take minutes. At the end of a run, the other lanes would idle meanwhile."""
 COMPUTING = (
     *(f"tests/{folder}" for folder in ("core", "golden", "nodes", "protocols", "scenarios", "sim")),
-    "tests/kernels/test_function_compiler.py",
+    *(f"tests/kernels/test_function_{name}.py" for name in ("compiler", "texts")),
 )
 """The folders and files whose tests have no deadline in real time."""
 SLOW_FILE = re.compile(rb"^pytestmark = .*mark\.(slow|nightly)", re.MULTILINE)

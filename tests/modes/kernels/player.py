@@ -116,6 +116,8 @@ def review_at_once(assign: Callable = setattr) -> None:
             if hasattr(module, "REVIEW_NS"):
                 assign(module, "REVIEW_NS", 0)
                 assign(module, "PYTHON_SHARE_MAX", 0)
+            if hasattr(module, "TEXT_SHARE_MAX"):
+                assign(module, "TEXT_SHARE_MAX", 0)
 
 
 def main() -> None:

@@ -22,7 +22,7 @@ WORDS, PARTS = ["", "a", "0e", "block", "Nonce-17", "x" * 13], (b"\\x00", b"\\x8
 PAIRS, VALUES = [b"ab", b"\\x00c", b"d\\xff"], {letter: at for at, letter in enumerate("0123456789abcdef")}
 KNOWN, ODD = {str(k * k) for k in range(99)}, set("13579")
 Point = collections.namedtuple("Point", "x label")
-ORIGIN = Point(7, "origin")
+ORIGIN, SHARED = Point(7, "origin"), random.Random()
 
 
 class Block:
@@ -385,11 +385,13 @@ rng = random.Random($i)
 t = "".join(rng.choice(ALPHABET) for _ in range(n % 6)) + "".join(rng.choices("abc", k=3))
 
 random.seed(n)
+SHARED.seed(a)
 deck = list(range(n % 9))
-random.shuffle(deck)
+SHARED.shuffle(deck)
 b = fold(deck) + fold(random.sample(range(n % 120 + 7), 7))
 
-rng = random.Random(n * 3)
+rng = random.Random()
+rng.seed(n * 3)
 for _ in range(n % 2 * 630):
     a = int(rng.random() * 2**53)
 rng.seed(a)

@@ -1,0 +1,304 @@
+"""Kernels with text, hashes, objects and seeds have Python's result for each integer, in scalar code and in lanes."""
+
+import hashlib
+import math
+import threading
+from functools import partial
+from textwrap import dedent, indent
+
+import numpy as np
+import pytest
+
+from tests.modes.kernels import player
+from tests.modes.kernels.programs import DrawnKernel
+from tests.modes.kernels.texts import HEAD
+from zlb.kernels.function_kernel import prepare_promptly
+from zlb.kernels.functions import loop_choice, native_loop, text_loops
+from zlb.kernels.functions.background import Background
+from zlb.kernels.functions.compiler.vectors import lanes
+from zlb.kernels.functions.sources import collect_sources
+from zlb.kernels.interface import KernelError
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def compiled(monkeypatch):
+    """The lanes of each code that is compiled. numba would take seconds."""
+    player.review_at_once(monkeypatch.setattr)
+    monkeypatch.setattr(loop_choice, "is_hopeless", lambda *_: True)
+    counts, compile_loop = [], native_loop.NativeLoop.compile
+    monkeypatch.setattr(
+        native_loop.NativeLoop, "compile", lambda loop: counts.append(loop.lanes) or compile_loop(loop)
+    )
+    return counts
+
+
+def draw(body, start=0, count=70, vectors="", more="", outside=""):
+    source = (
+        f"{HEAD}\n{dedent(outside)}\n@zlb.kernel\ndef puzzle(n: int{more}):\n{indent(dedent(body), '    ')}\n"
+    )
+    return DrawnKernel(source, {}, [(start, start + count)], 0, vectors=vectors)
+
+
+def play(*arguments, **keywords):
+    report = player.play(draw(*arguments, **keywords))
+    assert report["fault"] == "" and "internal error" not in str(report["warnings"])
+    return report
+
+
+def check_compiled(*arguments, **keywords):
+    assert play(*arguments, **keywords) == {"fault": "", "warnings": [], "left": 0}
+
+
+def choose_among(expressions):
+    """Return a body that computes the texts or numbers one after the other, for m from 0 up."""
+    lines = [f"m, case = divmod(n, {len(expressions)})", "s = str(m * 7919 % 10 ** (m % 7)) * (m % 5 > 0)"]
+    lines += [f"if case == {at}: return fold(str({one}).encode()) + 1" for at, one in enumerate(expressions)]
+    return "\n".join(lines)
+
+
+def list_hits(search, start, stop, hits_max=10**6):
+    return [hit.n for hit in search.search(start, stop, np.zeros(1, np.uint8), hits_max).hits]
+
+
+@pytest.mark.parametrize(
+    ("name", "prefix", "vectors"),
+    [("md5", 51, "avx512"), ("sha1", 60, "avx2"), ("sha256", 116, "scalar"), ("sha512", 108, "avx512")],
+)
+def test_hashes_pad_around_the_end_of_a_block(name, prefix, vectors):
+    message = f"b'p' * {prefix} + str(n).encode() * (n % 4)"
+    check_compiled(f"return fold(hashlib.{name}({message}).hexdigest().encode())", 80, vectors=vectors)
+
+
+def test_hmac_hashes_a_long_key(monkeypatch):
+    monkeypatch.setattr("zlb.kernels.functions.compiler.text.hashing.INLINED_SIZE_MAX", 0)
+    check_compiled("return fold(hmac.new(b'k' * 63 + str(n).encode(), b'text', 'md5').digest())", 80)
+
+
+@pytest.mark.parametrize(
+    "expressions",
+    [
+        [
+            "f'{m - 9:05d}{m:#x}{m % 99:>4o}'",
+            "'%-3d|%04X%%' % (m, 9 - m)",
+            "'{1}{0:*<3}'.format(s, m > 5)",
+            "bin(5 - m)",
+        ],
+        [
+            "s[1:-1]",
+            "s[m % 9 - 4 :: -1]",
+            "s[: m % 5 - 2 : 2]",
+            "s.zfill(m % 9)",
+            "('-' + s).zfill(4)",
+            "s * (m % 3 - 1)",
+        ],
+        [
+            "s.count('1')",
+            "(s + '111').count('11')",
+            "s.count('')",
+            "s.find('', m % 9)",
+            "s.rfind('9')",
+            "'\\0' in s",
+        ],
+        [
+            "s.strip('19')",
+            "s.replace('9', 'ab').upper()",
+            "s.isdigit()",
+            "s.endswith(('9', '52'))",
+            "s < '5'",
+            "s > s + '\\0'",
+        ],
+        ["''.join(sorted(s))", "len(set(s))", "set(s) < set('0124579')", "int('-1' + s)", "int('z' + s, 36)"],
+        [
+            "struct.pack('>bH', m - 99, m).hex()",
+            "int.from_bytes(b'\\x80' + bytes([m]), signed=True)",
+            "WORDS[m % 6]",
+        ],
+    ],
+    ids=["formats", "slices", "searches", "methods", "letters", "bytes"],
+)
+def test_operations_on_text(expressions, compiled):
+    check_compiled(choose_among(expressions), count=40 * len(expressions))
+    assert compiled[-1] > 1
+
+
+def test_each_power_of_ten_has_its_own_code(compiled):
+    check_compiled("return fold(f'{n}:{n % 1000}'.encode())", 10**12 - 20)
+    assert len(compiled) == 2
+
+
+def test_a_digest_as_a_number_stays_in_lanes(compiled):
+    body = """
+        number = int(hashlib.md5(n.to_bytes(2)).hexdigest(), 16)
+        close = number >> 33 << 33 | n
+        return (number < 2**127) + 2 * (close > number) + 4 * (number % 1009) + (number >> 70).bit_length() * 9999
+    """
+    check_compiled(body)
+    assert compiled[-1] > 1
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "return len(sum([str(n)], ''))",
+        "return str(n) is str(n)",
+        "return int(' +1_0'[n % 4 :])",
+        "return len(f'\\xe9{n}')",
+        "return len(chr(120 + n).encode())",
+        "return len(bytes([120 + n, 65]).decode())",
+        "letters = sorted(str(n)); letters.append('x'); return len(letters)",
+        "members = alias = set(str(n)); members |= {'x'}; return len(alias)",
+        "return len(set([n * 20, 1]))",
+        "return hashlib.md5(str(n)).digest()[0]",
+        "return len(hashlib.md5()._message) + 1",
+        "return isinstance(random.Random(n), random.Random)",
+        "return len((n * 50).to_bytes(1))",
+        "return len('%d %d' % (n,))",
+        "return str(n).index('3') + 1",
+        "GENESIS.nonce = n; return GENESIS.nonce",
+    ],
+)
+def test_what_is_not_compiled_exactly_is_pythons(line):
+    play(line, count=12, vectors="scalar")
+
+
+def test_text_that_is_not_ascii_is_joined_and_encoded():
+    check_compiled("return fold(f'caf\\xe9 {n} \\u20ac'.encode()) + (f'\\xe9{n}' > '\\xe95')")
+
+
+def test_a_text_that_grows_in_a_loop_gets_more_room():
+    check_compiled(
+        "text = ''\nfor step in range(n):\n    text += str(step % 10)\nreturn fold(text.encode()) + 1"
+    )
+
+
+def test_aliases_see_an_update_and_copies_do_not():
+    body = """
+        first = alias = hashlib.md5(b"a")
+        second = first.copy()
+        for step in range(n % 4):
+            alias.update(str(step).encode())
+        return fold(first.digest() + second.digest())
+    """
+    check_compiled(body)
+
+
+def test_an_object_that_its_line_has_replaced_is_left_to_python():
+    body = """
+        kept = None
+        for step in range(n % 4 + 1):
+            block = Block("x", step)
+            if step == 1:
+                kept = block
+        return 1 if kept is None else kept.nonce + 1
+    """
+    assert play(body, count=8)["left"] == 4
+
+
+def test_methods_and_properties_are_compiled_and_sent(tmp_path):
+    drawn = draw(
+        "return fold((GENESIS.text_with(n) + Block.of('b').advance(n).header + ORIGIN.label).encode())"
+    )
+    assert player.play(drawn) == {"fault": "", "warnings": [], "left": 0}
+    sources = "".join(collect_sources(player.load_puzzle(drawn, tmp_path).function))
+    assert all(f"def {name}(" in sources for name in ("__init__", "separate", "header", "of"))
+
+
+def test_a_hash_object_from_outside_is_explained():
+    report = play("return BASE.copy().digest()[0]", outside="BASE = hashlib.md5(b'prefix')")
+    assert "hash a constant prefix within it" in report["warnings"][0]
+
+
+def test_seeds_give_pythons_numbers_in_helpers_and_generators():
+    body = """
+        random.seed(n - 2**32)
+        own = random.Random(-n * 7)
+        deck = list(range(n % 7))
+        own.shuffle(deck)
+        return fold(deck + own.sample(range(n % 40 + 3), 3)) + roll(1000) + own.getrandbits(n % 60 + 1)
+    """
+    check_compiled(body, 2**33 - 35)
+
+
+@pytest.mark.parametrize("modulus", ["n + 1", "-(n * n + 1)", "(n | 1) << 70", "2**255 - 19 - n % 3"])
+def test_powers_with_a_wide_modulus(modulus):
+    check_compiled(f"return pow(n % 99 - 5, n >> n % 64, {modulus}) % (2**61 - 1) + 1", 2**62 + 12345, 500)
+
+
+def test_text_and_bytes_are_parameters(tmp_path):
+    body = "return fold(prefix.encode() + salt + str(n).encode()) % 5 == 0"
+    puzzle = player.load_puzzle(draw(body, more=", prefix: str, salt: bytes"), tmp_path)
+    for prefix, salt in ("abc", b"\xff"), ("\xe9", "\xe9"):
+        expected = [n for n in range(50) if puzzle(n, prefix, salt.encode() if type(salt) is str else salt)]
+        search = puzzle.prepare({"prefix": prefix, "salt": salt})
+        assert player.count_python_calls(partial(list_hits, search, 0, 50)) == (expected, 0)
+    with pytest.raises(
+        KernelError, match="must be text, not int: on the command line, write digits as prefix="
+    ):
+        puzzle.prepare({"prefix": 7, "salt": b""})
+
+
+@pytest.mark.parametrize("later", ["while n == 6: pass", "1 // (n - 6)"])
+def test_a_lane_after_the_last_wanted_hit_neither_hangs_nor_fails(later, tmp_path, compiled, monkeypatch):
+    monkeypatch.setattr(lanes, "BUDGET", 10**5)
+    with player.using("avx512"):
+        search = player.load_puzzle(draw(f"{later}\nreturn str(n) == '5'"), tmp_path).prepare({})
+        hits = []
+        thread = threading.Thread(target=lambda: hits.extend(list_hits(search, 0, 100, 1)), daemon=True)
+        thread.start()
+        thread.join(250)
+    assert hits == [5] and max(compiled) > 1
+
+
+def test_long_loops_end_up_in_scalar_code(compiled, monkeypatch):
+    monkeypatch.setattr(lanes, "BUDGET", 100)
+    body = "total = len(str(n))\nfor step in range(999):\n    total = total * 3 + step & 0xFFFF\nreturn total"
+    check_compiled(body)
+    assert compiled[0] > compiled[-1] == 1
+
+
+def test_idle_lanes_neither_divide_nor_read():
+    body = """
+        total = len(str(n))
+        for step in range(n % 3):
+            total += 1000 // (n % 3) + TABLE[step * n % 3 + (n % 3 == 0) * 10**12] + TABLE[step]
+        if n > 10**6:
+            total += TABLE[10**6 // (n - n) % 3]
+        return total
+    """
+    for vectors in "avx512", "sse2":
+        check_compiled(body, vectors=vectors, outside="TABLE = [2**40, 5, 7]")
+
+
+def test_a_short_job_compiles_nothing_and_a_later_one_uses_the_cache(tmp_path, monkeypatch, compiled):
+    monkeypatch.setenv("ZLB_KERNEL_DIR", str(tmp_path / "cache"))
+    monkeypatch.setattr(loop_choice, "COMPILING_S", None)
+    monkeypatch.setattr(text_loops, "PYTHON_FIRST_NS", math.inf)
+    puzzle = player.load_puzzle(draw("return str(n).count('7') == 2"), tmp_path)
+    count_calls = partial(player.count_python_calls, lambda: list_hits(search, 0, 100))
+    search = prepare_promptly(puzzle, {})
+    assert (count_calls(), compiled, search.is_mostly_python) == (([77], 100), [], False)
+    monkeypatch.setattr(text_loops, "PYTHON_FIRST_NS", 0)
+    count_calls()
+    for thread in threading.enumerate():
+        if isinstance(thread, Background):
+            thread.join()
+    assert count_calls() == ([77], 0)
+    monkeypatch.setattr(text_loops, "PYTHON_FIRST_NS", math.inf)
+    search = prepare_promptly(puzzle, {})
+    assert count_calls() == ([77], 0)
+
+
+def test_the_published_magic_hash_is_found(tmp_path):
+    body = "digest = hashlib.md5(str(n).encode()).hexdigest()\nreturn digest[:2] == '0e' and digest[2:].isdigit()"
+    search = player.load_puzzle(draw(body), tmp_path).prepare({})
+    assert list_hits(search, 240_000_000, 241_000_000) == [240610708]
+    assert hashlib.md5(b"240610708").hexdigest() == "0e462097431906509019562988736854"
+
+
+def test_one_switch_prints_types_and_ir(capsys, monkeypatch):
+    monkeypatch.setenv("ZLB_SHOW_IR", "1")
+    check_compiled("text = str(n % 100)\nreturn len(text)", count=3)
+    said = capsys.readouterr().err
+    assert "text is str of [1, 2] bytes" in said and "define i64 @search" in said
