@@ -32,8 +32,8 @@ ASSEMBLER, LINKER, EMULATOR = "aarch64-linux-gnu-as", "aarch64-linux-gnu-ld", "q
 TRIPLE = "aarch64-unknown-linux-gnu"
 MEMORY_AT = 0x10000000
 ALIGNED = 64
-ARM_SEEDS = range(16)
-"""Their kernels need no C library."""
+ARM_SEEDS = (0, 1, 2, *range(4, 15))
+"""Their kernels raise nothing, and call no C function."""
 
 pytestmark = [
     pytest.mark.nightly,

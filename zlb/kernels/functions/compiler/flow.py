@@ -294,10 +294,10 @@ class Flow(Code):
     def resize(self, integer: Value, width: int) -> str:
         """Return the low bits of an integer, in a register of that width."""
         own, bits = integer.bounds.width, integer.parts[0]
-        if integer.bounds.lo == integer.bounds.hi and not integer.bounds.origins:
-            return str(integer.bounds.lo % 2**width)
         if own == width:
             return bits
+        if integer.bounds.lo >= 0 and bits.isdigit():  # lanes need to see a constant divisor or shift
+            return str(int(bits) % 2**width)
         if own > width:
             return self.emit(f"trunc i{own} {bits} to i{width}")
         return self.emit(f"{'sext' if integer.bounds.lo < 0 else 'zext'} i{own} {bits} to i{width}")
