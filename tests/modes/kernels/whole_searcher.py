@@ -13,7 +13,7 @@ import psutil
 from tests.modes.engines.clusters import CLUSTERS
 from tests.modes.grids import Machine, Server, Shape, join_grid, make_desk
 from tests.modes.installation import Unavailable
-from tests.modes.kernels.whole_searches import WholeSearch
+from tests.modes.kernels.whole_searches import ENDLESS, ODD_MACHINE, WholeSearch
 from tests.modes.machines import Lab
 from tests.modes.outcomes import Difference
 from tests.modes.processes import Process, Stuck, Terminal
@@ -22,6 +22,7 @@ from tests.modes.trial import Verdict
 PEER_KINDS = {"local": "", "peers": "far", "dask": "dask", "ray": "ray"}
 NEVER_SAID = "Traceback", "banned", "failed a check", "invalid result", "on this machine", "on one core"
 EXHAUSTED, FAILED = 3, 6
+ENDLESS_CODES = {"endless": 4, "endless, Ctrl-C": 130}
 
 
 class WholeSearcher:
@@ -38,8 +39,9 @@ class WholeSearcher:
         lab = self.lab
         try:
             self._begin(search)
+            differences = list(self._search_endlessly(search))
             ended = self._search(search)
-            differences = [*_judge(search, ended), *self._search_unasked(search)]
+            differences += [*_judge(search, ended), *self._search_unasked(search)]
         except Stuck as error:
             differences = [Difference("progress", "an end", str(error), said=str(error))]
         remark = ", ".join(filter(None, (f"whole searches: {search.place}", search.fault)))
@@ -70,7 +72,8 @@ class WholeSearcher:
     def _search(self, search: WholeSearch) -> Process:
         lab = self.lab
         cluster = lab.grid if search.place in CLUSTERS else None
-        words = search.make_command(cluster.address if cluster else "")
+        is_endless = search.is_endless and search.client != "command"
+        words = search.make_command(cluster.address if cluster else "", is_endless)
         terminal = Terminal(lab.project, cluster.variables if cluster else {})
         if search.fault == "resumed":
             lab.run(words, terminal)
@@ -80,8 +83,27 @@ class WholeSearcher:
             victim = lab.peers[-1]
             lab.wait_until(lambda: _has_begun(victim) or process.has_ended(), "the start of the search")
             victim.kill()
+        if is_endless:
+            self._interrupt_if_due(search, process)
         lab.wait(process, "the search")
         return process
+
+    def _search_endlessly(self, search: WholeSearch) -> Iterator[Difference]:
+        """Run the command that meets the endless integer. A program does that within its one run."""
+        if not search.is_endless or search.client != "command":
+            return
+        lab = self.lab
+        process = lab.start(search.make_command("", is_endless=True), Terminal(lab.project, {}))
+        self._interrupt_if_due(search, process)
+        lab.wait(process, "the endless search")
+        code = ENDLESS_CODES[search.fault]
+        if process.code != code or "Traceback" in process.stderr:
+            yield Difference("exit code of the endless search", code, process.code, said=process.stderr)
+
+    def _interrupt_if_due(self, search: WholeSearch, process: Process) -> None:
+        if search.fault == "endless, Ctrl-C":
+            self.lab.wait_until(lambda: f"n = {ENDLESS} " in process.stderr, "the name of the endless integer")
+            process.interrupt()
 
     def _search_unasked(self, search: WholeSearch) -> Iterator[Difference]:
         """Without the option, no volunteer may take part."""
@@ -160,6 +182,11 @@ def _judge(search: WholeSearch, ended: Process) -> Iterator[Difference]:
     for words in NEVER_SAID:
         if words in said:
             yield Difference("messages", "", words, said=said)
+    if search.fault in ("machine raises", "slow start"):
+        blamed = re.findall(r"(desk\d)\S* (?:gets no more|is slow to start)", said)
+        searches = 1 if search.client == "command" else len(expected.spans)
+        if set(blamed) - {ODD_MACHINE} or len(blamed) > searches:
+            yield Difference("blamed machines", f"{ODD_MACHINE}, once in a search", blamed, said=said)
     credited = [row["peer"] for event in events for row in event.get("credit", ())]
     machine = {"peers": "desk", "volunteers": "volunteer"}.get(search.place, "")
     if not search.verify and not all(peer.startswith(machine) for peer in credited):

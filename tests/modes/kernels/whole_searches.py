@@ -1,6 +1,7 @@
 """Whole searches with generated kernels: where they run, what disturbs them, and what plain Python finds."""
 
 import json
+import re
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -17,11 +18,36 @@ WHOLE_PERIOD = 50
 SPANS_MAX = 6
 """A Python client runs one search for each."""
 RESULT_END = 2**63
+ODD_MACHINE = "desk2"
+ENDLESS = 777_000_000_300
+ENDLESS_SPAN = ENDLESS - 300, ENDLESS + 3
+"""It is searched first. The searches that follow it must not notice."""
+ENDLESS_TIMEOUT_S = 3
+ON_ODD_MACHINE = f'if __import__("socket").gethostname() == "{ODD_MACHINE}":'
+NEVER_ENDS = f"""\
+    if {ENDLESS_SPAN[0]} <= n < {ENDLESS_SPAN[1]}:
+        while n == {ENDLESS}:
+            pass
+        return 0
+"""
+FAULTY_LINES = {
+    "machine raises": f"    {ON_ODD_MACHINE}\n        raise MemoryError\n",
+    "slow start": f'    {ON_ODD_MACHINE}\n        __import__("time").sleep(3600)\n',
+    "endless": NEVER_ENDS,
+    "endless, Ctrl-C": NEVER_ENDS,
+}
+"""What a fault puts at the start of the kernel."""
 PROGRAM = """
 import json, sys, zlb
 
-spans, params, until, verify, has_checkpoint, options = json.loads(sys.argv[1])
+spans, params, until, verify, has_checkpoint, options, endless, timeout = json.loads(sys.argv[1])
 with zlb.Grid(**options) as grid:
+    if endless:
+        job = grid.search(puzzle, range(*endless), until="all", verify=verify, timeout=timeout, **params)
+        try:
+            sys.exit(f"the endless search has returned {job.result()}")
+        except TimeoutError if timeout else KeyboardInterrupt:
+            job.cancel()
     for start, stop in spans:
         checkpoint = f"{start}.checkpoint" if has_checkpoint else None
         job = grid.search(puzzle, range(start, stop), until=until, verify=verify, checkpoint=checkpoint, **params)
@@ -56,7 +82,7 @@ class WholeSearch:
     )
     client: str = choice("command", "script", "module", rate=0.6)
     until: str = choice("all", "lowest", "first", rate=0.25)
-    fault: str = choice("", "peer killed", "resumed", rate=0.6)
+    fault: str = choice("", "peer killed", "resumed", *FAULTY_LINES, rate=0.8)
     is_verified: bool = flag(0.25)
     keeps_failures: bool = flag(0.15)
     """Whether the integers at which the kernel raises are searched too."""
@@ -71,7 +97,15 @@ class WholeSearch:
             return None
         return "spot" if self.place == "volunteers" else "quorum:2"
 
+    @property
+    def is_endless(self) -> bool:
+        return self.fault.startswith("endless")
+
     def is_valid(self) -> bool:
+        if self.fault in ("machine raises", "slow start") and (self.place != "peers" or self.is_verified):
+            return False
+        if self.is_endless and self.place in ("dask", "ray"):  # their workers' threads cannot be ended
+            return False
         if self.fault == "peer killed" and (self.place not in ("peers", "dask") or self.is_verified):
             return False
         if self.is_verified and self.place not in ("peers", "volunteers"):
@@ -119,19 +153,23 @@ class WholeSearch:
 
     @property
     def files(self) -> dict[str, str]:
-        source = self.kernel.source
+        lines = FAULTY_LINES.get(self.fault, "")
+        source = re.sub(r"def puzzle\(.*\n", lambda head: head[0] + lines, self.kernel.source)
         if self.client == "script":
             return {"main.py": source + PROGRAM}
         return {"puzzle.py": source, "main.py": f"from puzzle import puzzle\n{PROGRAM}"}
 
-    def make_command(self, engine: str) -> list[str]:
+    def make_command(self, engine: str, is_endless: bool = False) -> list[str]:
+        """If it `is_endless`, a command searches only `ENDLESS_SPAN`, and a program does that first."""
         has_checkpoint = self.fault == "resumed"
+        timeout = ENDLESS_TIMEOUT_S if is_endless and self.fault == "endless" else None
         if self.client != "command":
             options = {"engine": engine} if engine else {"volunteers": self.place == "volunteers"}
             given = self.expected.spans, self.kernel.params, self.until, self.verify, has_checkpoint, options
-            return ["python", "main.py", json.dumps(given)]
+            return ["python", "main.py", json.dumps([*given, is_endless and ENDLESS_SPAN, timeout])]
+        spans = [ENDLESS_SPAN] if is_endless else self.expected.spans
         words = ["zlb", "submit", "--algo=puzzle.py", f"--{self.until}", "--json"]
-        words += [f"--range={start}:{stop}" for start, stop in self.expected.spans]
+        words += [f"--range={start}:{stop}" for start, stop in spans]
         words += [f"--param={name}=json:{json.dumps(value)}" for name, value in self.kernel.params.items()]
         if engine:
             words.append(f"--engine={engine}")
@@ -139,6 +177,8 @@ class WholeSearch:
             words.append("--volunteers")
         if self.verify:
             words.append(f"--verify={self.verify}")
+        if timeout:
+            words.append(f"--timeout={timeout}s")
         if has_checkpoint:
             words.append("--checkpoint=all.checkpoint")
         return words
