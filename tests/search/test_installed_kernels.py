@@ -56,6 +56,11 @@ def test_a_peer_that_has_the_kernel_gets_only_its_name(peer, run_program, curren
     assert (answer.out, answer.err) == ("10\n", "")
 
 
+def test_a_decimal_context_that_cannot_follow_the_name_is_warned_of(peer, run_program, current) -> None:
+    answer = run_program(peer(more=current).endpoint, "import decimal; decimal.getcontext().prec = 50")
+    assert answer.out == "10\n" and "does not get your decimal context" in answer.err
+
+
 def test_a_search_that_fails_by_name_is_sent_after_all_and_resumes(peer, run_program, tmp_path) -> None:
     lacking = peer()
     assert run_program(lacking.endpoint).out == "10\n"

@@ -147,7 +147,7 @@ def test_a_grid_searches_with_a_function(state_dir):
         ({"base": 1.5}, "base of busy must be an integer of 64 bits"),
         ({"base": np.int64(1)}, r"not int64: .* convert it with \.item\(\)"),
         ({"base": True}, "base of busy must be an integer"),
-        ({"base": TOP}, "base of busy must be an integer of 64 bits"),
+        ({"base": TOP}, "base of busy must be an integer of 64 bits.*a global"),
         ({"base": 1, "bas": 1}, "busy has no parameter 'bas': its parameters are base, scale, negate"),
     ],
 )

@@ -1,7 +1,10 @@
 """A kernel that Python must compute runs in worker processes, also in a search on this machine."""
 
+import decimal
 import logging
 import os
+import subprocess
+import sys
 import threading
 import time
 from pathlib import Path
@@ -112,3 +115,39 @@ def test_an_exception_in_a_worker_names_its_line_and_integer(caplog) -> None:
         grid.search(raises, range(1000), until="all").result()
     assert "banned" not in str(failure.value)
     assert not any("on one core" in text for text in list_warnings(caplog))
+
+
+@pytest.mark.parametrize("slots", [1, 2])
+def test_a_kernel_has_the_decimal_context_as_it_was_at_the_start(slots) -> None:
+    @zlb.kernel
+    def digits(n: int) -> int:
+        time.sleep(0.002)
+        return len(str(decimal.Decimal(1) / 3))
+
+    with zlb.Grid(slots) as grid, decimal.localcontext(prec=77) as context:
+        context.clear_flags()
+        job = grid.search(digits, range(200), until="all")
+        context.prec = 5
+        assert [hit.digest[-1] for hit in job.result(ENOUGH_S)] == [79] * 200
+    assert not context.flags[decimal.Inexact]
+
+
+WITHOUT_COMPILER = """
+import sys
+sys.modules.update(numpy=None, llvmlite=None, numba=None)
+import zlb
+from zlb.calls.sent_kernel import SentKernel
+
+sent = SentKernel(zlb.kernel(lambda n, step=1: n % step == 0 and 9 // (n - 30) ** 2 + 1), {"step": 10}, False)
+for stop, hits_max in (25, 9), (25, 2):
+    stopped_at, hits, _, warnings = sent(1, stop, hits_max, ())
+    print(stopped_at, [n for n, _ in hits], "lacks numpy" in warnings[0])
+print(sent(25, 40, 9, ()))
+"""
+
+
+def test_a_worker_without_the_compilers_packages_computes_in_python() -> None:
+    """So it is on a peer with another minor version of Python."""
+    lines = subprocess.check_output([sys.executable, "-c", WITHOUT_COMPILER], text=True).splitlines()
+    assert lines[:2] == ["25 [10, 20] True", "21 [10, 20] True"]
+    assert "ZeroDivisionError" in lines[2] and "with n = 30" in lines[2]

@@ -2,6 +2,14 @@
 
 `--max-cpu` sleeps between slices. cgroups need privileges, and a thread stopped by a signal keeps its locks. Calls run
 in processes, which SIGSTOP can stop safely.
+
+A user's function looks at the stop flag only between integers, and one of them may never end:
+
+* `close` interrupts Python, so that later searches of the process get their turn.
+* `stop` must not do that. The integer may be filling a global table, which would stay half full for further runs. If
+  a peer's stopped run goes on for `LONG_S`, its thread is abandoned, and a new one takes over the slot.
+
+Compiled code cannot be interrupted. Its thread computes on until the integer or the process ends.
 """
 
 from __future__ import annotations
@@ -11,6 +19,7 @@ import threading
 import time
 from collections import OrderedDict
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, cast
@@ -37,10 +46,13 @@ from zlb.drivers.numba_loader import NumbaLoader
 from zlb.drivers.run_executor import RunExecutor
 from zlb.drivers.system.green_threads import has_gevent_threads
 from zlb.drivers.system.priorities import lower_thread_priority
+from zlb.drivers.thread_context import inherit_context
 from zlb.kernels import load_kernel
 from zlb.kernels.failures import describe_error, describe_failure, read_warnings
 from zlb.kernels.hashes.codegen import cpu_variants
 from zlb.kernels.interface import Found, Kernel, KernelError
+from zlb.kernels.long_integers import LONG_S, integer_watch
+from zlb.kernels.python_turns import TurnInterrupted, python_turn
 from zlb.kernels.stop_flags import adapt_flag
 from zlb.wire import values
 
@@ -55,6 +67,20 @@ COMPILED_IDLE_NS_MAX = 30 * SECOND
 machine: at 1 % the 2 s it takes would be three minutes without work."""
 PREPARED_MAX = 64
 """Jobs whose kernels are kept ready; a prepared search is a few KiB."""
+CLOSE_GRACE_S = 0.6
+INTERRUPT_S = 0.1
+"""After the former, `close` interrupts Python with this period, as a kernel may catch the exception. It gives up on
+an integer after twice the former."""
+
+
+@dataclass
+class _SlotRun:
+    """A run that a thread has begun. Whoever removes it from `Workers._running` reports its outcome."""
+
+    start: int
+    thread: int
+    flag: bytearray = field(default_factory=lambda: bytearray(1))
+    has_ended: threading.Event = field(default_factory=threading.Event)
 
 
 class Workers(RunExecutor):
@@ -94,7 +120,7 @@ class Workers(RunExecutor):
         """Threads that have to pause wait for this."""
         self._lock = threading.Lock()
         """Guards the three below: what runs, what waits and where it would begin, what is prepared."""
-        self._flags: dict[RunId, bytearray] = {}
+        self._running: dict[RunId, _SlotRun] = {}
         self._waiting: dict[RunId, int] = {}
         self._prepared: OrderedDict[tuple[str, bytes], Prepared] = OrderedDict()
         self._preparing = threading.Lock()
@@ -104,11 +130,10 @@ class Workers(RunExecutor):
         self._falsified: dict[RunId, SearchRange] = {}
         """The runs on devices, if this peer cheats."""
         self._devices = {device.name: self._add_device(device) for device in devices}
-        self._threads = [
-            threading.Thread(target=self._work, name=f"slot-{slot}", daemon=True) for slot in range(slots)
-        ]
-        for thread in self._threads:
-            thread.start()
+        self._threads: list[threading.Thread] = []
+        """Including those that were abandoned."""
+        for _ in range(slots):
+            self._start_slot()
 
     def run(self, run_id: RunId, work: Work) -> None:
         """Begin `work`: a search in the next free thread, a measurement in a process of its own."""
@@ -142,10 +167,14 @@ class Workers(RunExecutor):
             self._end(run_id, WorkFailed("stopped"))
             return
         with self._lock:
-            flag = self._flags.get(run_id)
+            running = self._running.get(run_id)
             start = self._waiting.pop(run_id, None)
-            if flag is not None:
-                flag[0] = 1
+        if running is not None and not running.flag[0]:
+            running.flag[0] = 1
+            may_be_stuck = integer_watch.is_searching(running.thread)  # else it sees the flag first
+            if may_be_stuck and self._kernel is None:
+                abandon = inherit_context(partial(self._abandon_if_stuck, run_id, running))
+                threading.Thread(target=abandon, name="slot-stop", daemon=True).start()
         if start is not None:  # not left to a slot: all of them may idle for long
             self._end(run_id, Searched(start, (), 0))
 
@@ -177,16 +206,45 @@ class Workers(RunExecutor):
         self._closing.set()
         with self._lock:
             waiting = list(self._waiting)
-            for flag in self._flags.values():
-                flag[0] = 1
+            for running in self._running.values():
+                running.flag[0] = 1
         for run_id in waiting:
             self.stop(run_id)
         for _ in self._threads:
             self._queue.put(None)
-        deadline = time.monotonic() + SHUTDOWN_NS_MAX / SECOND
-        for thread in self._threads:
-            thread.join(max(0.0, deadline - time.monotonic()))
+        self._join_threads()
         self._numba.close()
+
+    def _start_slot(self) -> None:
+        thread = threading.Thread(
+            target=inherit_context(self._work), name=f"slot-{len(self._threads)}", daemon=True
+        )
+        thread.start()
+        self._threads.append(thread)
+
+    def _join_threads(self) -> None:
+        began = time.monotonic()
+        while alive := [thread for thread in self._threads if thread.is_alive()]:
+            idents = [thread.ident or 0 for thread in alive]
+            waited_s = time.monotonic() - began
+            is_hopeless = waited_s > 2 * CLOSE_GRACE_S and all(map(integer_watch.is_within_integer, idents))
+            if waited_s > CLOSE_GRACE_S:
+                for ident in idents:
+                    python_turn.interrupt(ident)
+            if is_hopeless or waited_s > SHUTDOWN_NS_MAX / SECOND:
+                for ident in idents:  # they are compiled or blocked, or ignore exceptions
+                    python_turn.evict(ident)
+                return
+            alive[0].join(INTERRUPT_S)
+
+    def _abandon_if_stuck(self, run_id: RunId, running: _SlotRun) -> None:
+        """Runs in a thread of its own."""
+        running.has_ended.wait(LONG_S)
+        with self._lock:
+            if self._closing.is_set() or self._running.pop(run_id, None) is None:
+                return
+            self._start_slot()
+        self._end(run_id, Searched(running.start, (), 0))
 
     def _add_device(self, device: DeviceInfo) -> OnDemandDevice:
         from zlb.drivers.devices.on_demand import OnDemandDevice
@@ -211,7 +269,6 @@ class Workers(RunExecutor):
     def _work(self) -> None:
         if not has_gevent_threads():  # else this is the program's own thread
             lower_thread_priority(self._nice)
-        flag = bytearray(1)
         owed_ns = 0.0
         while (item := self._queue.get()) is not None:
             run_id, search = item
@@ -221,13 +278,14 @@ class Workers(RunExecutor):
             with self._lock:
                 if self._waiting.pop(run_id, None) is None:
                     continue  # stopped, and answered
-                flag[0] = 0
-                self._flags[run_id] = flag
+                running = self._running[run_id] = _SlotRun(search.start, threading.get_ident())
             began_ns = time.thread_time_ns()
-            outcome = self._search(search, flag)
+            outcome = self._search(search, running.flag)
             used_ns = time.thread_time_ns() - began_ns
             with self._lock:
-                del self._flags[run_id]
+                if self._running.pop(run_id, None) is None:
+                    return  # abandoned, and answered
+                running.has_ended.set()
             if self._share == 1.0:
                 self._end(run_id, outcome)
                 continue
@@ -260,6 +318,9 @@ class Workers(RunExecutor):
             if set(map(type, hits)) != {Hit}:  # a plug-in may give any pairs
                 hits = tuple(Hit(n, digest) for n, digest in hits)
             return Searched(found.stopped_at, hits, busy_ns, found.samples, read_warnings(prepared))
+        except TurnInterrupted:
+            python_turn.evict(threading.get_ident())
+            return Searched(search.start, (), 0)
         except RemoteProtocolError as error:
             return WorkFailed(describe_error(error))
         except BaseException as error:  # noqa: BLE001 - a kernel is anybody's code; its failure is the job's, not the peer's

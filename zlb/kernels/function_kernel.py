@@ -14,6 +14,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from zlb.kernels.functions.plain_search import PlainSearch, list_missing_packages
 from zlb.kernels.functions.user_function import INTEGERS_MAX, UserFunction
 from zlb.kernels.interface import KernelError
 from zlb.kernels.python_turns import python_turn
@@ -83,7 +84,9 @@ class FunctionKernel(UserFunction):
 
         return check
 
-    def prepare(self, params: Mapping[str, object]) -> FunctionSearch:
+    def prepare(self, params: Mapping[str, object]) -> FunctionSearch | PlainSearch:
+        if missing := list_missing_packages():
+            return PlainSearch(self, self.read(params), missing)
         from zlb.kernels.functions.search import FunctionSearch
 
         return FunctionSearch(self, self.read(params))
@@ -116,6 +119,8 @@ class FunctionKernel(UserFunction):
                 given = "" if type(value) is kind else f", not {type(value).__name__}"
                 if type(value).__module__ == "numpy":
                     given += ": NumPy's numbers compute differently, so convert it with .item()"
+                elif type(value) is int and kind is int:
+                    given += ": make a larger one a global variable"
                 raise KernelError(
                     f"parameter {parameter.name} of {self.name} must be {_describe_kind(kind)}{given}"
                 )

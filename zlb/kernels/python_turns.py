@@ -2,12 +2,28 @@
 
 A kernel may use state that threads share, as in `random.seed(n)`. The interpreter lock would switch threads in the
 middle of an integer, and as it lets only one of them run anyway, taking turns seldom costs anything.
+
+An integer may never end, and would then keep the turn from all later searches. So another thread can `interrupt` a
+turn, or the wait for one:
+
+    waiting ──► holding ──► the `with` block returns
+       └───────────┴──interrupt──► the `with` block raises `TurnInterrupted`, also if the kernel has caught that
 """
 
 from __future__ import annotations
 
 import os
 import threading
+
+POLL_S = 0.1
+"""How soon a thread that waits for its turn notices an interrupt."""
+
+
+class TurnInterrupted(BaseException):
+    """Raised in a thread whose turn was interrupted. What it has computed in that turn is void.
+
+    It may arrive between any two instructions, also those of `PythonTurns`. So whoever catches it calls `evict`.
+    """
 
 
 class PythonTurns:
@@ -20,13 +36,54 @@ class PythonTurns:
         self._turn = threading.Lock()
         self._entrance = threading.Lock()
         """Held by a thread that waits for its turn, so that the one whose turn ends cannot take it again first."""
+        self._guard = threading.Lock()
+        """Keeps an interrupt from reaching a thread that has left its turn."""
+        self.holder: int | None = None
+        """The thread whose turn it is."""
+        self._is_wanted: dict[int, bool] = {}
+        """For each thread that waits or holds: False once it was interrupted."""
 
     def __enter__(self) -> None:
-        with self._entrance:
-            self._turn.acquire()
+        me = threading.get_ident()
+        self._is_wanted[me] = True
+        self._acquire(self._entrance, me)
+        try:
+            self._acquire(self._turn, me)
+        finally:
+            self._entrance.release()
+        self.holder = me
 
     def __exit__(self, *exception: object) -> None:
-        self._turn.release()
+        if not self.evict(threading.get_ident()):
+            raise TurnInterrupted
+
+    def interrupt(self, thread: int) -> None:
+        """End that thread's turn or its wait, as Ctrl-C would. Do nothing if it has neither.
+
+        A thread within a function of C notices this only when that returns.
+        """
+        import ctypes
+
+        with self._guard:
+            if thread in self._is_wanted:
+                self._is_wanted[thread] = False
+            if thread == self.holder:
+                ctypes.pythonapi.PyThreadState_SetAsyncExc(
+                    ctypes.c_ulong(thread), ctypes.py_object(TurnInterrupted)
+                )
+
+    def evict(self, thread: int) -> bool:
+        """Pass the turn on, if that thread has it. Return whether it has had a turn that nobody has interrupted."""
+        with self._guard:
+            if thread == self.holder:
+                self.holder = None
+                self._turn.release()
+            return self._is_wanted.pop(thread, False)
+
+    def _acquire(self, lock: threading.Lock, me: int) -> None:
+        while not lock.acquire(True, POLL_S):
+            if not self._is_wanted.get(me):
+                raise TurnInterrupted
 
 
 python_turn = PythonTurns()

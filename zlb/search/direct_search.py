@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -17,7 +18,7 @@ from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.events import UNREACHABLE, Event, JobEnded, JobProgress, NeighbourRefused, WorkerAccused
 from zlb.core.ids import Endpoint
 from zlb.core.limits import MS
-from zlb.core.work import Rate, is_named_task
+from zlb.core.work import Oracle, Rate, is_named_task
 from zlb.drivers.process_setup import keep_kernels_in
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
@@ -25,9 +26,11 @@ from zlb.drivers.run_executor import RunExecutor
 from zlb.drivers.runtime import OnEvent, count_cores, run_reactor
 from zlb.drivers.state_dir import State, new_identity
 from zlb.drivers.stop_token import StopToken
+from zlb.kernels.functions.user_function import UserFunction
 from zlb.membership.grid_target import GridTarget
 from zlb.protocols.search.coordinator.checkpoints import ResumedState
 from zlb.search.checkpoint_file import SearchCheckpoint
+from zlb.search.confirmation_guard import ConfirmationGuard
 from zlb.search.kernel_runs import KernelRuns, LocalKernelRuns
 from zlb.search.request import SearchRequest
 from zlb.search.run import OpenSearch
@@ -38,6 +41,9 @@ if TYPE_CHECKING:
 
 CALL_SLICE_NS = 500 * MS
 """The length of a slice that is a call on an engine or a peer, which may have 10 ms of overhead."""
+MAY_VARY = (
+    "A kernel's result must depend only on its arguments: seed random with n, and keep no state between calls"
+)
 
 
 class DirectSearch(OpenSearch):
@@ -103,10 +109,22 @@ def coordinate(
     target = request.target
     ended: list[JobEnded] = []
     refusals: list[str] = []
+    has_accused = False
+    is_function = isinstance(request.kernel, UserFunction)
+    guard = ConfirmationGuard()
+    oracle = request.make_oracle()
+    if is_function:
+        oracle = guard.wrap(oracle)
 
     def watch(event: Event) -> None:
+        nonlocal has_accused
         match event:
+            case WorkerAccused():
+                has_accused = True
             case JobEnded():
+                event = guard.explain(event)
+                if event.status == "failed" and has_accused and is_function:
+                    event = event._replace(detail=f"{event.detail}. {MAY_VARY}")
                 if event.status == "failed" and (failure := getattr(target.engine, "failure", None)):
                     event = event._replace(detail=str(failure), recomputed=0)  # no peer is to blame
                 ended.append(event)
@@ -115,11 +133,12 @@ def coordinate(
         on_event(event)
 
     if target.peers:
-        reactor = _prepare_for_peers(request, resumed, state, watch)
+        reactor = _prepare_for_peers(request, oracle, resumed, state, watch)
     else:
-        reactor = _prepare_alone(request, resumed, state, watch, calls)
+        reactor = _prepare_alone(request, oracle, resumed, state, watch, calls)
     on_start(reactor)
-    run_reactor(reactor, stop)
+    with guard.watch(job.kernel, request.timeout_ns, stop) if is_function else nullcontext():
+        run_reactor(reactor, stop)
     if not ended:
         raise ZlbError("shutdown timed out: the job's result is unknown", ExitCode.FAILED)
     if ended[0].detail == UNREACHABLE:
@@ -133,7 +152,7 @@ def coordinate(
 
 
 def _prepare_for_peers(
-    request: SearchRequest, resumed: ResumedState, state: State, watch: OnEvent
+    request: SearchRequest, oracle: Oracle, resumed: ResumedState, state: State, watch: OnEvent
 ) -> Reactor:
 
     from zlb.membership.connections import open_bus
@@ -155,7 +174,7 @@ def _prepare_for_peers(
         bus.publish_endpoint or "",
         peers,
         job,
-        request.make_oracle(),
+        oracle,
         SubmitterConfig(coordinator=coordinator, timeout_ns=request.timeout_ns),
         random.SystemRandom(),  # test samples must not be guessed
         {standing.node: read_standing(standing) for standing in state.standings()},
@@ -166,7 +185,12 @@ def _prepare_for_peers(
 
 
 def _prepare_alone(
-    request: SearchRequest, resumed: ResumedState, state: State, watch: OnEvent, calls: KernelRuns | None
+    request: SearchRequest,
+    oracle: Oracle,
+    resumed: ResumedState,
+    state: State,
+    watch: OnEvent,
+    calls: KernelRuns | None,
 ) -> Reactor:
     """No rate is measured first: subjobs start small and grow quickly."""
     from zlb.nodes.local_search import LocalSearch
@@ -189,7 +213,7 @@ def _prepare_alone(
         draw_node_id("c"),
         incarnation,
         job,
-        request.make_oracle(),
+        oracle,
         request.options.coordinator,
         random.SystemRandom(),
         resumed=resumed,

@@ -33,6 +33,7 @@ from zlb.core.limits import SECOND
 from zlb.core.work import WITH_VOLUNTEERS, Hit
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.signals import wait_interruptibly
+from zlb.drivers.thread_context import inherit_context
 from zlb.private_interfaces import register_at_exit
 from zlb.progress import notebook_bar
 
@@ -104,7 +105,9 @@ class Job:
         self._waits = ""
         self._stop = StopToken()
         self._run = run
-        self._thread = threading.Thread(target=self._follow, name=f"zlb-{job}", daemon=outlives_us)
+        self._thread = threading.Thread(
+            target=inherit_context(self._follow), name=f"zlb-{job}", daemon=outlives_us
+        )
         self._thread.start()
         if not outlives_us:
             _running.add(self)

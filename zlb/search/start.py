@@ -10,6 +10,7 @@ Imports are late so that a search on this machine loads neither ZeroMQ nor the t
 
 from __future__ import annotations
 
+import logging
 import time
 
 from zlb.core import humanize
@@ -33,6 +34,9 @@ def open_search(request: SearchRequest) -> OpenSearch:
     request = request.with_options(
         certified=request.certificate is not None, submitted_wall_ns=time.time_ns()
     )
+    is_elsewhere = bool(request.target.endpoints) or request.target.engine is not None
+    if is_elsewhere and request.has_users_kernel and not request.sends_kernel:
+        _warn_of_decimal(request)
     if request.target.endpoints:
         from zlb.search.search_bans import apply_bans
 
@@ -57,6 +61,15 @@ def open_search(request: SearchRequest) -> OpenSearch:
     request = request.with_options(chunk_count=min(request.options.chunk_count, COUNT_MAX))
     job = fit_to_trackers(request.job, request.make_oracle())
     return TrackedSearch(request._replace(job=job))
+
+
+def _warn_of_decimal(request: SearchRequest) -> None:
+    """A search by name carries only its parameters."""
+    from zlb.calls.program.common.numeric_settings import has_default_decimal
+
+    if not has_default_decimal():
+        text = "the installed kernel %s does not get your decimal context: set that within its function"
+        logging.getLogger("zlb").warning(text, request.job.kernel)
 
 
 def find_fallback(request: SearchRequest, error: ZlbError) -> tuple[SearchRequest, str] | None:

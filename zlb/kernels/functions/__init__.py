@@ -3,6 +3,7 @@
 Read `search.py` first:
 
     search.py        runs compiled code, lets Python compute what that leaves, and compiles again if that pays
+    plain_search.py  its substitute where the compiler's packages are missing
     user_function.py what a result means, and where an exception comes from
     sources.py       the text of a function, checked against the code that is loaded
     references.py    the globals and helpers that it refers to

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from zlb.kernels.functions.compiler.code import Reason
@@ -36,4 +36,6 @@ class Loop(Protocol):
 
     reasons: Sequence[Reason]
 
-    def open(self, stop_flag: Any) -> Runner: ...
+    def open(self, stop_flag: Any) -> tuple[Runner, Callable[[], int]]:
+        """Return a runner, and what tells other threads how many integers its present batch has tested."""
+        ...

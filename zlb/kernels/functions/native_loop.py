@@ -6,7 +6,7 @@ import ctypes
 import hashlib
 import platform
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
@@ -70,7 +70,7 @@ class NativeLoop:
             raise Untranslatable("code for which LLVM needs the runtime library of a C compiler")
         self._code = code
 
-    def open(self, stop_flag: Any) -> Runner:
+    def open(self, stop_flag: Any) -> tuple[Runner, Callable[[], int]]:
         buffers = {
             "stop_flag": stop_flag,
             "addresses": self._addresses,
@@ -88,7 +88,7 @@ class NativeLoop:
             tested = self._code.call(ctypes.addressof(frame))
             return Batch(start + tested, *buffers["records"][: frame.record_count].T.tolist())
 
-        return run
+        return run, lambda: frame.progress
 
 
 def _find_address(target: Any) -> int:

@@ -12,7 +12,7 @@ import hashlib
 import itertools
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from types import FunctionType, ModuleType
@@ -105,7 +105,7 @@ class NumbaLoop:
         self._exceptions = itertools.count(1)
         self._find = self._compile(self._body)
 
-    def open(self, stop_flag: Any) -> Runner:
+    def open(self, stop_flag: Any) -> tuple[Runner, Callable[[], int]]:
         records, progress = np.empty((RECORDS_MAX, 2), np.int64), np.zeros(2, np.int64)
 
         def run(start: int, stop: int, hits_max: int, records_max: int) -> Batch:
@@ -126,7 +126,7 @@ class NumbaLoop:
                         self._find = self._compile([guarded])
             return Batch(start + tested, *records[:count].T.tolist())
 
-        return run
+        return run, lambda: int(progress[0])
 
     def _compile(self, body: Sequence[ast.stmt]) -> Any:
         tree: Any = ast.parse(f"def _zlb_function({', '.join(self._names)}): pass")

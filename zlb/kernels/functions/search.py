@@ -20,7 +20,7 @@ import ast
 import copy
 import threading
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
 from time import perf_counter_ns
@@ -38,6 +38,7 @@ from zlb.kernels.functions.numba_prospects import explain_doubt, is_hopeless
 from zlb.kernels.functions.sources import find_definition
 from zlb.kernels.functions.user_function import INTEGERS_MAX, UserFunction, name_place
 from zlb.kernels.interface import Found, Hit, KernelError
+from zlb.kernels.long_integers import Position
 from zlb.kernels.python_turns import python_turn
 
 REVIEW_NS = 30_000_000
@@ -61,12 +62,12 @@ class PythonLoop:
     def __init__(self, reason: Reason) -> None:
         self.reasons: Sequence[Reason] = [reason]
 
-    def open(self, stop_flag: Any) -> Runner:
+    def open(self, stop_flag: Any) -> tuple[Runner, Callable[[], int]]:
         def run(start: int, stop: int, hits_max: int, records_max: int) -> Batch:
             end = min(stop, start + records_max)
             return Batch(end, range(start, end), [-1])
 
-        return run
+        return run, lambda: 0
 
 
 class FunctionSearch:
@@ -81,6 +82,8 @@ class FunctionSearch:
         self.is_mostly_python = False
         """Whether threads would wait for each other, so that the search needs processes."""
         self._kernel, self._values = kernel, values
+        self._named: set[int] = set()
+        """See `Position`."""
         self._compute = _bind(kernel.function, values)
         self._lock = threading.Lock()
         self._widths: dict[Site, int] = {}
@@ -103,35 +106,44 @@ class FunctionSearch:
             raise KernelError(
                 f"{self._kernel.name} got an invalid range [{start}, {stop}) or hits_max {hits_max}"
             )
+        with Position(self._kernel.name, self._named) as position:
+            return self._search(start, stop, stop_flag, hits_max, position)
+
+    def _search(self, start: int, stop: int, stop_flag: Any, hits_max: int, position: Position) -> Found:
         flag = memoryview(stop_flag)
         hits: list[Hit] = []
         loop = self._loop
-        run = loop.open(stop_flag)
+        run, count_tested = loop.open(stop_flag)
         # Batches begin small, so that Python raises its exception before compiled code goes on, perhaps for ever.
         records_max = 1
         while start < stop and len(hits) < hits_max and not flag[0]:
             if loop is not self._loop:
                 loop = self._loop
-                run = loop.open(stop_flag)
+                run, count_tested = loop.open(stop_flag)
             began_ns = perf_counter_ns()
+            position.follow_compiled(start, count_tested)
             batch = run(start, stop, hits_max - len(hits), records_max)
+            integers = position.follow_python(batch.integers)
             compiled_ns = perf_counter_ns() - began_ns
             result = next((one for one in batch.results if one < 0), 0)
             with python_turn if result else nullcontext():
                 began_ns = perf_counter_ns()
-                start = self._finish_batch(batch, flag, hits, hits_max)
+                start = self._finish_batch(batch, integers, flag, hits, hits_max)
                 finishing_ns = perf_counter_ns() - began_ns
+            position.clear()
             self._account(loop, loop.reasons[-1 - result] if result else None, compiled_ns, finishing_ns)
             records_max = max(
                 1, min(RECORDS_MAX, 2 * records_max, records_max * TURN_NS // (finishing_ns + 1))
             )
         return Found(start, tuple(hits))
 
-    def _finish_batch(self, batch: Batch, flag: memoryview, hits: list[Hit], hits_max: int) -> int:
+    def _finish_batch(
+        self, batch: Batch, integers: Iterator[int], flag: memoryview, hits: list[Hit], hits_max: int
+    ) -> int:
         """Add the hits of a batch, and return the first integer that is not tested."""
         known = {n: result for n, result in zip(batch.integers, batch.results, strict=False) if result > 0}
         compute = partial(self._look_up, known) if known else self._compute
-        for n in batch.integers:  # every step here costs a cheap kernel in Python a few percent
+        for n in integers:  # every step here costs a cheap kernel in Python a few percent
             if flag[0] and n not in known:
                 return n
             try:

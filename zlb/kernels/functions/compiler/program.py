@@ -42,13 +42,14 @@ class Frame(ctypes.Structure):
 
     It writes a record of two words for each integer whose result is not 0: the integer, and its result. A negative
     result stands for a reason to give up. It stops after the block that reaches `hits_max` or `records_max`.
+    Before each block it stores the count so far in `progress`, for other threads.
     """
 
     _fields_ = tuple(
         (name, ctypes.c_int64)
         for name in (
             *("start", "count", "stop_flag", "results", "records", "records_max", "hits_max"),
-            *("addresses", "arena", "arena_bytes", "record_count"),
+            *("addresses", "arena", "arena_bytes", "record_count", "progress"),
         )
     )
 
@@ -73,6 +74,7 @@ next:
   %goes.on = and i1 %is.wanted, %has.more
   br i1 %goes.on, label %test, label %end
 test:
+  store atomic i64 %done, ptr %progress.at monotonic, align 8
   %left = sub nuw i64 %count, %done
   %size = {size}
   %first = add nuw nsw i64 %start, %done
