@@ -2,10 +2,12 @@
 
 import json
 import os
+import re
 from unittest.mock import Mock
 
 import pytest
 
+from tests.support.programs import list_jobs, make_status
 from zlb.api.catalog import catalog, handles
 from zlb.api.catalog.catalog import Catalog
 from zlb.cli.output import tables
@@ -14,6 +16,7 @@ from zlb.core.errors import NobodyAnswers
 from zlb.core.job_phase import Complete
 from zlb.core.job_summary import Attempt, JobSummary
 from zlb.jobs.folder import JobFolder, JobRecord
+from zlb.jobs.views.lookup import JobFinder, ListedRun
 from zlb.membership import open_ports
 from zlb.protocols.tracker import commands
 from zlb.search.search_notes import SearchNote, SearchNotes
@@ -105,6 +108,17 @@ def test_a_search_without_a_tracker_is_listed_while_it_runs(call, grid, tmp_path
     call("submit", "-d", "20", "--name", "alone")
     assert [(entry.job, entry.is_open) for entry in listed] == [(grid.job.id, True)]
     assert not list((tmp_path / "searches").iterdir())
+
+
+def test_a_search_is_not_listed_again_as_the_calls_of_its_kernel(tmp_path, monkeypatch):
+    mine, foreign = list_jobs(make_status(search="j-222222"), make_status("g-2", search="j-333333", hits=7))
+    runs = [ListedRun(job.summarize()) for job in (mine, foreign)]
+    monkeypatch.setattr(JobFinder, "list_jobs", lambda *_: runs)
+    monkeypatch.setattr(SearchNotes, "list_open", lambda _: [SearchNote("j-222222", "", "f", 100, 1, hits=3)])
+    with Catalog(tmp_path) as listing:
+        entries = listing.list_jobs().entries
+    hits = re.findall(r"(?m)^(\S+) .* % +(\S+)", "\n".join(tables.entries_lines(entries, None)))
+    assert sorted(hits) == [("j-222222", "3"), (foreign.line.job, "7")]
 
 
 def test_the_note_of_a_killed_search_is_deleted(tmp_path):

@@ -175,3 +175,9 @@ def test_a_search_at_the_trackers_shows_why_it_waits(coordinator, why):
     builder.update(seen, TrackerPoll(jobs=[replace(report.to_line(0), detail="")]), {}, [])
     (row,) = builder.latest.jobs
     assert why in row["detail"]
+
+
+def test_a_sent_kernel_counts_integers_and_hits_instead_of_calls():
+    snapshot = build([], make_status(search="j-222222", hits=7), make_status("g-2", per_s=5.0))
+    assert (snapshot.throughput, snapshot.call_throughput) == ([2.0], [5.0])
+    assert [(job.get("search"), job["hits"]) for job in snapshot.jobs] == [("j-222222", "7"), (None, "0")]

@@ -130,7 +130,8 @@ def program_fields(job: ProgramJob) -> dict[str, Any]:
         ],
     }
     eta_s = progress.eta_s if line.status == "running" else None
-    return job_fields(line) | {"speed": progress.per_s, "eta_s": eta_s, "calls": calls}
+    search = {"search": progress.search} if progress.search else {}
+    return job_fields(line) | {"speed": progress.per_s, "eta_s": eta_s, "calls": calls} | search
 
 
 def summary_fields(summary: JobSummary) -> dict[str, Any]:

@@ -62,6 +62,9 @@ class CallProgress(Struct, array_like=True, frozen=True, gc=False):
     """Whether the program is a keeper's runner. The job then outlives it."""
     kind: JobKind | None = None
     """None in what releases before 0.5.0 have sent or stored."""
+    search: Annotated[str, Meta(max_length=16, pattern=r"^[\w-]*\Z")] = ""
+    """The id of the search, if its calls are those of a sent kernel. Its counts are then integers."""
+    hits: Count = 0
 
     @property
     def eta_s(self) -> float | None:
@@ -81,6 +84,7 @@ class CallProgress(Struct, array_like=True, frozen=True, gc=False):
         times = {"complete": f"in {elapsed}", "cancelled": f"stopped after {elapsed}"}
         eta = "" if self.eta_s is None else f"ETA {humanize.seconds(max(self.eta_s, 0.1))}"
         facts = [
+            f"{humanize.count(self.hits, 'hit')} in search {self.search}" if self.search else "",
             f"{self.failed:,} failed" if self.failed else "",
             times.get(self.state, eta),
             describe_rate(self.per_s) if self.per_s else "",

@@ -139,7 +139,7 @@ def _make_line(
         epoch=0,
         size=progress.total or 0,
         done=progress.done,
-        hits=0,
+        hits=progress.hits,
         tested=progress.done - min(progress.resumed, progress.done),
         recomputed=0,
         elapsed_ns=progress.elapsed_ns,

@@ -21,7 +21,7 @@ from zlb.api.status_fields import (
     usage_fields,
 )
 from zlb.core import humanize
-from zlb.core.call_progress import summarize_command_failure, summarize_traceback
+from zlb.core.call_progress import CallProgress, summarize_command_failure, summarize_traceback
 from zlb.core.ids import BROWSER_PREFIX, NodeId, find_machine
 from zlb.core.job_summary import JobSummary
 from zlb.core.limits import CREDITED_TOLD_MAX, HIT_DIGEST_BYTES, NO_PROGRESS_NS, SECOND, STATUS_HITS_MAX
@@ -178,15 +178,17 @@ class SnapshotBuilder:
         self._totals.update(seen.nodes)
         peers = self._list_peers(seen, tracked, down, is_sample)
         _add_titles(peers)
+        running = [job.progress for job in seen.programs if job.line.status in OPEN]
+        searches = [progress for progress in running if progress.search]
+        speed = sum(peer["speed"] or 0 for peer in peers) + sum(search.per_s for search in searches)
+        _add_search_speeds(peers, searches)
         jobs = self._list_jobs(seen, tracked, hosted, runs)
         for job in jobs:
             job["uncollected"] = job["job"] in uncollected
         if is_sample:
             self._sample_at = seen.at + SECOND * 3 // 4
-            self._throughput.append(sum(peer["speed"] or 0 for peer in peers))
-            self._call_throughput.append(
-                sum(job.progress.per_s for job in seen.programs if job.line.status in OPEN)
-            )
+            self._throughput.append(speed)
+            self._call_throughput.append(sum(progress.per_s for progress in running if not progress.search))
         has_peers = any(peer["state"] != "dead" for peer in peers)
         credit = self._untracked_credit + Counter({line.node: line.integers for line in tracked.credit})
         silence = "" if has_peers or tracked.state else "no peer answers"
@@ -464,6 +466,16 @@ class SnapshotBuilder:
             if len(table) > CREDITED_TOLD_MAX:
                 for node in [node for node in table if node not in live][: len(table) - CREDITED_TOLD_MAX]:
                     del table[node]
+
+
+def _add_search_speeds(peers: list[Row], searches: Iterable[CallProgress]) -> None:
+    """Add the integers of sent kernels, which a peer knows only as calls. A timeline's last column is incomplete."""
+    by_node = {peer["node"]: peer for peer in peers if peer["speed"] is not None}
+    for search in searches:
+        for lane in search.timeline:
+            recent = lane.calls[-1 - SPEED_SAMPLES : -1]
+            if recent and search.per_s and lane.peer in by_node:
+                by_node[lane.peer]["speed"] += sum(recent) * SECOND / (len(recent) * search.column_ns)
 
 
 def _add_titles(peers: list[Row]) -> None:

@@ -80,7 +80,12 @@ class Catalog:
         notes = self._notes.list_open()
         tracked = self.trackers.list_jobs([note for note in notes if note.trackers])
         runs = self.list_runs()
-        others = [*runs.entries, *(describe_note(note) for note in notes if not note.trackers)]
+        direct = {note.job: describe_note(note) for note in notes if not note.trackers}
+        # Peers report the calls of a sent kernel as a job too. Its id stays valid.
+        distinct = [
+            run for run in runs.entries if not (run.summary and run.summary.progress.search in direct)
+        ]
+        others = [*distinct, *direct.values()]
         has_other_source = others or self.finder.has_answers or self.trackers.is_asked
         if self.trackers.usual and not has_other_source:
             tracked = self.trackers.list_usual()

@@ -86,6 +86,8 @@ class CallTally:
         self._clock = clock
         self.state: CallsState = "running"
         self.job = ""
+        self.search, self.hits = "", 0
+        """See `CallProgress`."""
         self._kind: JobKind | None = "map"
         self.is_paused = self._is_detached = False
         self.on_finished: Callable[[], None] | None = None
@@ -104,7 +106,7 @@ class CallTally:
     @property
     def version(self) -> object:
         """Changes whenever there is news."""
-        return self.number, self.name, self.state, self.total, self._done, self.is_paused
+        return self.number, self.name, self.state, self.total, self._done, self.is_paused, self.hits
 
     def resume(self, earlier: CallProgress) -> None:
         """Go on from what a job had done before this process, before any call has ended."""
@@ -186,6 +188,8 @@ class CallTally:
                 self.is_paused,
                 self._is_detached,
                 self._kind,
+                self.search,
+                self.hits,
             )
 
     def _measure_rate(self, now: int, computed: int) -> float:

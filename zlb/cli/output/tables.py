@@ -54,7 +54,7 @@ def entries_lines(entries: Sequence[CatalogEntry], width: int | None) -> list[st
 def _job_row(entry: CatalogEntry) -> tuple[str, ...]:
     line = entry.line
     done = humanize.share(line.done, line.size) if line.size else humanize.number(line.done)
-    hits = humanize.number(line.hits) if entry.summary is None else ""
+    hits = humanize.number(line.hits) if entry.summary is None or entry.summary.progress.search else ""
     priority = str(line.priority) if entry.is_tracked else ""
     if entry.is_stale and entry.is_tracked:  # only the trackers know these
         done = hits = priority = ""

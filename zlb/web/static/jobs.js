@@ -12,7 +12,7 @@ import { find, resize, show, table, tint } from "./widgets.js";
  *   task?: string,
  *   hits: string, recomputed: string, elapsed_s: number, eta_s: ?number, speed: number, last_hits: Hit[],
  *   managed: boolean, offered: ?boolean, map: ?RangeMap, goal: string, epoch: number,
- *   calls: ?import("./programs.js").Calls, kind?: string, submitter?: ?string, keeper?: ?string,
+ *   calls: ?import("./programs.js").Calls, search?: string, kind?: string, submitter?: ?string, keeper?: ?string,
  *   standby?: {text: string},
  *   submitted: ?string, uncollected: boolean}} Job
  */
@@ -128,7 +128,8 @@ export function drawJob(card, job, canChange) {
   drawBar(find(".bar", card), job, share);
   drawMap(card, job);
   if (job.calls) drawProgram(card, job, job.calls);
-  const facts = Object.entries(job.calls ? listCallFacts(job, job.calls, isOpen(job)) : listSearchFacts(job));
+  const calls = job.search ? null : job.calls;
+  const facts = Object.entries(calls ? listCallFacts(job, calls, isOpen(job)) : listSearchFacts(job));
   const pair = document.createElement("div");
   pair.append(document.createElement("dt"), document.createElement("dd"));
   resize(find(".facts", card), facts.length, pair).forEach((fact, index) => {
@@ -143,7 +144,7 @@ export function drawJob(card, job, canChange) {
   const owner = job.epoch ? "a tracker that is not connected" : "its submitter";
   const control = isOpen(job) && !job.managed ? ` · controlled by ${owner}` : "";
   const about = [
-    job.kind ?? job.kernel,
+    job.search ? `search ${job.search}` : (job.kind ?? job.kernel),
     job.submitter && `from ${job.submitter}`,
     job.keeper && `kept by ${job.keeper}`,
     job.standby && `standby ${job.standby.text}`,
@@ -193,7 +194,7 @@ function listSearchFacts(job) {
     Range: format.count(job.size),
     Speed: format.rate(isOpen(job) ? job.speed : Number(job.done) / (job.elapsed_s || 1)),
     ...time,
-    "Searched twice": format.count(job.recomputed),
+    ...(job.search ? {} : { "Searched twice": format.count(job.recomputed) }),
     Hits: job.hits,
   };
 }

@@ -56,7 +56,7 @@ export function drawProgram(card, job, calls) {
     find(".failures", element).setAttribute("d", outlineBars(lane.failed, peak));
   });
   const period = format.duration(calls.column_s).replace(".0", "");
-  const caption = `Calls that ended in each ${period}, up to ${format.count(peak)}${calls.failed ? "; failures in red" : ""}`;
+  const caption = `${job.search ? "Integers searched" : "Calls that ended"} in each ${period}, up to ${format.count(peak)}${calls.failed ? "; failures in red" : ""}`;
   show(find(".timeline figcaption", card), caption);
   show(find(".axis .end", card), format.duration(columns * calls.column_s));
 }
