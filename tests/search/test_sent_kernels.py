@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.processes import ENOUGH_S, Answer
 from tests.support.separate_peers import SeparatePeers, start_separate_peers
+from zlb.search.search_notes import SearchNotes
 
 pytestmark = pytest.mark.slow
 
@@ -156,15 +157,136 @@ def test_a_peer_whose_result_cannot_be_that_of_its_slice_gets_no_more(search, pe
     assert answer.err.count("returned an invalid result") == 1
 
 
-def test_an_exception_names_its_line_and_integer_and_bans_nobody(search, peers) -> None:
+@pytest.mark.parametrize("verify", ["none", "quorum:2"])
+def test_an_exception_names_its_line_and_integer_and_bans_nobody(search, peers, verify) -> None:
     source = "import zlb\n@zlb.kernel\ndef divides(n: int) -> bool:\n    return 1 // (n - 123) > 5\n"
     (peers.home / "raising.py").write_text(source)
-    answer = search("raising.py", "--range=:1000", "--all", "--verbose")
+    answer = search("raising.py", "--range=:1000", "--all", "--verbose", f"--verify={verify}")
     assert answer.code == 6
     assert re.search(
         r"ZeroDivisionError: .*raising.py, line 4, with n = 123", answer.err.partition(": failed (")[2]
     )
-    assert "banned" not in answer.err
+    assert "banned" not in answer.err and "no more of this search" not in answer.err
+
+
+def write_kernel(peers: SeparatePeers, name: str, body: str) -> None:
+    """Its hits are every tenth integer, unless `body` says otherwise. That may read `host`."""
+    lines = f"host = socket.gethostname()\n{textwrap.dedent(body)}\ntime.sleep(0.002)\nreturn n % 10 == 0\n"
+    head = f"{HEAD}@zlb.kernel\ndef odd(n: int) -> bool:\n"
+    (peers.home / name).write_text(head + textwrap.indent(lines, "    "))
+
+
+@pytest.mark.parametrize("fault", ["raise MemoryError", "import a_missing_module", "sys.exit()"])
+def test_a_peer_on_which_the_kernel_fails_is_named_once_and_the_other_goes_on(search, peers, fault) -> None:
+    write_kernel(peers, "odd.py", f"if host == 'peer-0':\n    {fault}")
+    answer = search("odd.py", "--range=:500", "--all", "--json")
+    assert (answer.code, list_hits(answer)) == (0, list(range(0, 500, 10))), answer.err
+    assert re.findall(r"(\S+) gets no more of this search: \S", answer.err) == list_nodes(peers)[:1]
+
+
+def test_a_peer_that_never_starts_does_not_hold_up_the_lowest_hit(search, peers) -> None:
+    """The first slices are single integers, so the peer has one below the hit."""
+    write_kernel(peers, "late.py", "if host == 'peer-0':\n    time.sleep(3600)")
+    answer = search("late.py", "--range=1:2**40", "--lowest")
+    assert (answer.code, answer.integers) == (0, [10]), answer.err
+    assert re.findall(r"(\S+) is slow to start", answer.err) == list_nodes(peers)[:1]
+
+
+@pytest.mark.nightly
+def test_a_peer_that_starts_after_its_backup_takes_part_and_nothing_counts_twice(search, peers) -> None:
+    """It starts once the other has gone on from its integer. The only hit comes when it has computed some more."""
+    body = f"""
+        held, repeated, gate, later = (f"{peers.home.parent}/{{name}}" for name in (f"held-{{n}}", "a", "b", "c"))
+        if host == "peer-0" and os.path.exists(gate):
+            open(later, "a").write("x")
+        while host == "peer-0" and not os.path.exists(gate):
+            open(held, "w").close()
+            time.sleep(0.01)
+        if os.path.exists(repeated) and time.time() > os.path.getmtime(repeated) + 2:
+            open(gate, "w").close()
+        if host == "peer-1" and os.path.exists(held):
+            open(repeated, "w").close()
+        time.sleep(0.002)
+        return os.path.exists(later) and os.path.getsize(later) > 1000
+    """
+    write_kernel(peers, "late.py", body)
+    answer = search("late.py", "--range=:2**40", "--json")
+    assert answer.code == 0, answer.err
+    assert {row["peer"] for row in answer.done["credit"]} == set(list_nodes(peers))
+
+
+@pytest.mark.nightly
+def test_the_backup_of_an_endless_integer_does_not_take_the_last_peer_for_good(
+    search, peers, tmp_path
+) -> None:
+    """The only hit comes after a second attempt at the endless integer."""
+    attempts = peers.home.parent / "attempts"
+    body = f"""
+        while n == 0:
+            open({str(attempts)!r}, "a").write("x")
+            time.sleep(3600)
+        time.sleep(0.01)
+        return os.path.exists({str(attempts)!r}) and os.path.getsize({str(attempts)!r}) > 1
+    """
+    write_kernel(peers, "endless.py", body)
+    answer = search("endless.py", "--range=:2**40")
+    assert (answer.code, len(answer.integers)) == (0, 1), answer.err
+    assert "slow to start" not in answer.err
+
+
+def test_a_quorum_names_a_failing_peer_and_waits_for_another(client, peers, capfd) -> None:
+    write_kernel(peers, "odd.py", "if host == 'peer-0':\n    raise MemoryError")
+    where = [f"--peer={endpoint}" for endpoint in peers.endpoints]
+    arguments = (
+        "--range=:500",
+        "--verify=quorum:2",
+        f"--timeout={ENOUGH_S}s",
+        f"--state-dir={peers.state_dir}",
+    )
+    running = client(f"--algo={peers.home / 'odd.py'}", *arguments, *where)
+    said = ""
+    while "gets no more of this search" not in said or "waiting for another machine" not in said:
+        with pytest.raises(subprocess.TimeoutExpired):
+            running.popen.wait(0.1)
+        said += capfd.readouterr().err
+    assert running.end(signal.SIGINT) == 130
+
+
+def test_a_quorum_does_not_wait_if_wait_is_set(script, peers) -> None:
+    answer = script(f"""
+        @zlb.kernel
+        def mine(n: int) -> bool:
+            return n == 3
+
+        try:
+            zlb.Grid({peers.endpoints[0]!r}, wait=1).search(mine, range(9), verify="quorum:2").result()
+        except zlb.JobFailed as error:
+            print(error)
+    """)
+    assert "needs 2 machines" in answer.out
+
+
+def test_peers_and_the_confirmation_have_the_decimal_context(script) -> None:
+    answer = script("""
+        import decimal
+
+        @zlb.kernel
+        def precision(n: int) -> int:
+            return decimal.getcontext().prec
+
+        with zlb.Grid(volunteers=True) as grid, decimal.localcontext(prec=77):
+            job = grid.search(precision, range(4), until="all", verify="spot")
+        print([hit.digest[-1] for hit in job.result()])
+    """)
+    assert answer.out == "[77, 77, 77, 77]\n"
+    assert answer.err.count("cannot notice a volunteer that skips") == 1
+
+
+def test_a_kernel_whose_results_vary_is_told_the_remedy(search, peers) -> None:
+    write_kernel(peers, "varies.py", "return os.getpid()")
+    answer = search("varies.py", "--range=:500", "--all")
+    assert answer.code == 6
+    assert "must depend only on its arguments" in answer.err
 
 
 @pytest.mark.nightly
@@ -234,8 +356,7 @@ def test_a_search_has_the_variables_of_its_grid_and_outlives_it(script) -> None:
     assert answer.out == "[3] []\n"
 
 
-@pytest.mark.nightly
-def test_a_dashboard_sees_the_integers_of_the_search(client, zlb, peers) -> None:
+def test_a_dashboard_sees_the_integers_the_hits_and_the_id_of_the_search(client, zlb, peers) -> None:
     (peers.home / "slow.py").write_text(f"{HEAD}LIES = ''\n{WHERE}")
     where = f"--peer={peers.endpoints[0]}", f"--state-dir={peers.state_dir}"
     running = client(
@@ -243,11 +364,13 @@ def test_a_dashboard_sees_the_integers_of_the_search(client, zlb, peers) -> None
     )
     running.wait_for_event("hit")
     jobs = []
-    while not any(int(job["done"]) for job in jobs):
+    while not any(int(job["done"]) and int(job["hits"]) for job in jobs):
         assert running.popen.poll() is None
         events = zlb("top", "--once", "--json", *where).events
         jobs = [event for event in events if event["event"] == "job" and event["size"] == str(10**9)]
-    assert jobs[0]["status"] == "running"
+    [job] = jobs
+    assert job["status"] == "running"
+    assert [note.job for note in SearchNotes(peers.state_dir).list_open()] == [job["search"]]
     assert running.end(signal.SIGINT) == 130
 
 

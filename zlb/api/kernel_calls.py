@@ -2,54 +2,85 @@
 
 ```
  the search's thread                          the runner's thread               a worker process
- Coordinator ◄─► Worker ── run ─► KernelCalls ── a `_SliceCall` in the queue ──► SentKernel
+ Coordinator ◄─► Worker ── run ─► KernelCalls ── a `SliceCall` in the queue ───► SentKernel
                         ◄─ take ─             ◄─ its result, and which peer ───
 ```
 
 The search is a local one whose worker acts as a hub: it names the peer that has searched each slice. So the coordinator
 confirms hits, gives credit, and has a cheat's integers searched again, all as for a subworker.
+
+No single machine can end or hold up the search, so a slice may need several calls:
+
+* If it fails on a peer, another gets it. Success there shows that the first machine is at fault, which then gets no
+  more of the search. A slice fails only if no machine is left for it.
+* If its peer is slow to start, a *backup* runs on another machine, and the first result counts. The late call goes on,
+  or its machine would never start. An endless integer looks the same, so a backup is cancelled if it takes long too.
 """
 
 from __future__ import annotations
 
 import logging
-import os
 import sys
-from collections.abc import Callable
+import time
+from collections import Counter, deque
+from collections.abc import Mapping
 from concurrent.futures import CancelledError
 from contextlib import ExitStack, suppress
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from dataclasses import dataclass, field
 
 import msgspec
 
 from zlb.api.grid_queues import GridQueues, plan_tracking
 from zlb.api.machines import GridMachines
+from zlb.api.slice_call import NoMachineLeft, SliceCall, SliceEnd, SliceTerms
+from zlb.api.slice_machines import SliceMachines, show_peer
 from zlb.calls.client.call_queue import CallQueue
-from zlb.calls.client.lifecycle import Call, CallSpec, may_prefetch, pack_spec
+from zlb.calls.client.lifecycle import pack_spec
 from zlb.calls.client.options import DEFAULT_OPTIONS, Options
 from zlb.calls.client.tally import format_error
-from zlb.calls.packing.call_batch import Batch, Returned
 from zlb.calls.packing.own_modules import list_own_imported
-from zlb.calls.packing.pickled_calls import pack_by_value, pack_calls, travels_by_value, unpack_results
+from zlb.calls.packing.pickled_calls import pack_by_value, travels_by_value
 from zlb.calls.packing.resources import cores_here
 from zlb.calls.program.submitter.environment import NamedVariables
 from zlb.calls.sent_kernel import SentKernel, SliceResult
 from zlb.core import humanize
+from zlb.core.config import Method
 from zlb.core.errors import ZlbError
 from zlb.core.events import Event, JobEnded, JobProgress, WorkerAccused
 from zlb.core.ids import NodeId, RunId, find_machine
 from zlb.core.limits import COUNT_MAX, SAMPLES_PER_PART_MAX
 from zlb.core.work import Outcome, Searched, SearchRange, Work, WorkFailed, make_hits
+from zlb.kernels import long_integers
 from zlb.kernels.function_kernel import FunctionKernel
 from zlb.maps.work_kind import FUNCTIONS
 from zlb.membership.grid_target import GridTarget
-from zlb.protocols.calls.call_attempt import Eligibility
 from zlb.search.kernel_runs import KernelRuns
 from zlb.search.request import SearchRequest
 
-if TYPE_CHECKING:
-    from zlb.calls.client.answer_comparison import PeerAnswer
+BACKUP_S_FIRST = 5.0
+"""How long a slice's first backup may take. The pause after it is as long, and both double each time."""
+SPOT_MISSES_SKIPPING = (
+    "verify=spot compares only hits, so it cannot notice a volunteer that skips rare ones. "
+    "Use quorum:2, or search with an easier parameter, whose hits are frequent"
+)
+
+log = logging.getLogger("zlb")
+
+
+@dataclass
+class _Slice:
+    """A run. It is answered once, although a late call may outlast that."""
+
+    run_id: RunId
+    work: SearchRange
+    calls: list[SliceCall] = field(default_factory=list)
+    """Those that have not ended. A second one is a backup of the first."""
+    failures: dict[str, str] = field(default_factory=dict)
+    """The reason of each peer on which it has failed."""
+    is_answered: bool = False
+    backup_s: float = BACKUP_S_FIRST
+    backup_at: float = 0.0
+    """While it has a backup: when to cancel that. Otherwise: the earliest time for the next."""
 
 
 class KernelCalls(KernelRuns):
@@ -74,140 +105,156 @@ class KernelCalls(KernelRuns):
             on_failure.pop_all()
         self.kernel_bytes = sum(blob.size for blob in self._spec.function.blobs)
         self._has_peers = queue.find_referee() is not None
-        self._calls: dict[RunId, _SliceCall] = {}
-        """Those that have not ended. The runner's thread removes them."""
-        self._avoided: set[str] = set()
-        """The machines that have given a false result in this search. The user may have changed a global, so calls
-        and later searches still use them."""
+        if check is not None and check.share and not request.can_verify(Method.SHARES):
+            log.warning(SPOT_MISSES_SKIPPING)
+        self._slices: dict[SliceCall, _Slice] = {}
+        """By each call whose end was not handled yet."""
+        self._ends: deque[SliceEnd] = deque()
+        """Any thread appends to it. All other state belongs to the search's thread."""
+        self._machines = SliceMachines()
+        self._slow_machines: frozenset[str] = frozenset()
+        """Those that were slow to start at the latest `JobProgress`."""
         self._expected_ns = 0
         """How long the latest slice took."""
+        self._left = request.size
+        """The integers that were not searched at the latest `JobProgress`."""
         self._tally = queue.tallies.add_map(request.name or request.job.kernel, min(request.size, COUNT_MAX))
         """For dashboards. It counts integers."""
+        self._tally.search = request.job.id
         self._has_begun = False
+        self._repeats = long_integers.RepeatFilter(request.job.kernel)
+        long_integers.log.addFilter(self._repeats)
 
     def count_slots(self) -> int:
         return self._queue.count_slots()
 
     def on_event(self, event: Event) -> None:
         match event:
-            case JobProgress() if not self._has_begun:
-                self._has_begun = True
-                self._tally.add_resumed(event.done)
+            case JobProgress():
+                if not self._has_begun:
+                    self._has_begun = True
+                    self._tally.add_resumed(event.done)
+                self._tally.hits = event.hits
+                self._left = event.size - event.done
+                self._relieve_slow_machines()
+                for call, owner in self._slices.items():
+                    if call.votes:  # its quorum may wait for long, for want of those very machines
+                        self._machines.blame(owner.failures)
             case WorkerAccused():
-                self._avoided.add(find_machine(event.node))
+                self._machines.avoid(event.node)
                 self._tally.retract(event.again)
             case JobEnded():
+                self._tally.hits = event.hits
                 self._tally.finish(is_complete=event.status not in ("cancelled", "failed"))
 
     def run(self, run_id: RunId, work: Work) -> None:
         assert isinstance(work, SearchRange), "a local search does nothing else"
-        on_end = partial(self._on_end, run_id, work)
-        call = _SliceCall(self._queue, self._spec, work, self._expected_ns, self._avoided, on_end)
-        self._calls[run_id] = call
-        call.start()
+        self._start_call(_Slice(run_id, work))
 
     def stop(self, run_id: RunId) -> None:
         """A slice that has begun ends soon by itself. An interrupt would lose its results, and perhaps its worker."""
-        if call := self._calls.get(run_id):
-            call.cancel(running=False)
+        for call, owner in self._slices.items():
+            if owner.run_id == run_id:
+                call.cancel(running=False)
+
+    def take(self) -> tuple[RunId, Outcome] | None:
+        while self._ends:
+            self._handle_end(self._ends.popleft())
+        return super().take()
 
     def close(self) -> None:
-        for call in reversed(list(self._calls.values())):  # else cancelling one call would start the next
+        for call in reversed(self._slices):  # else cancelling one call would start the next
             call.cancel(running=True)
+        long_integers.log.removeFilter(self._repeats)
         self._tally.finish(is_complete=False)
         self._queue.release(self._hold)
 
-    def _on_end(self, run_id: RunId, work: SearchRange, result: object, where: str, busy_ns: int) -> None:
-        """Take a call's value or exception. Any thread may call this."""
-        self._calls.pop(run_id, None)
-        self._end(run_id, self._read_outcome(work, result, where, busy_ns))
+    def _start_call(self, owner: _Slice) -> None:
+        work = owner.work
+        avoided = frozenset(map(find_machine, owner.failures))
+        if owner.calls:
+            avoided |= self._slow_machines
+        may_prefetch = not self._slow_machines  # else it might wait behind a late call
+        terms = SliceTerms(
+            expected_ns=self._expected_ns if may_prefetch else 0,
+            backlog=self._left // (work.stop - work.start),
+            avoided=avoided,
+            follows_failure=bool(owner.failures),
+        )
+        call = SliceCall(self._queue, self._spec, work, terms, self._machines, self._on_end)
+        owner.calls.append(call)
+        self._slices[call] = owner
+        call.start()
 
-    def _read_outcome(self, work: SearchRange, result: object, where: str, busy_ns: int) -> Outcome:
-        if isinstance(result, CancelledError):
-            return Searched(work.start, (), 0)
-        if isinstance(result, str | BaseException):
-            return WorkFailed(_describe_failure(result, where))
-        found = _read_result(result, work)
-        if found is None:
-            return self._reject(work, where)
+    def _is_slow(self, call: SliceCall) -> bool:
+        return self._machines.is_slow_to_start(call.peer, call.taken_at)
+
+    def _relieve_slow_machines(self) -> None:
+        """Start and cancel backups. When the first call is late, take back those that may be queued behind it."""
+        late = {call: call.peer for call in self._slices if self._is_slow(call)}
+        had_slow_machines = bool(self._slow_machines)
+        self._slow_machines = frozenset(map(find_machine, late.values()))
+        now = time.monotonic()
+        for call, owner in list(self._slices.items()):
+            if late and not had_slow_machines and call.may_be_prefetched:
+                call.cancel(running=False)  # the worker starts its integers again
+            if owner.is_answered or now < owner.backup_at or call is not owner.calls[0]:
+                continue
+            if len(owner.calls) > 1:
+                owner.calls[1].cancel(running=True)
+                owner.backup_at = now + owner.backup_s
+                owner.backup_s *= 2
+            elif call in late:
+                self._start_call(owner)
+                owner.backup_at = now + owner.backup_s
+
+    def _on_end(self, end: SliceEnd) -> None:
+        self._ends.append(end)
+        self.wake()
+
+    def _handle_end(self, end: SliceEnd) -> None:
+        owner = self._slices.pop(end.call)
+        owner.calls.remove(end.call)
+        if found := _read_result(end.result, owner.work):
+            self._machines.note_started(end.where)
+            self._accept(owner, end, found)
+            return
+        is_cancelled = isinstance(end.result, CancelledError)
+        is_peers_failure = self._has_peers and bool(end.where) and not is_cancelled
+        reason = _describe_failure(end.result, owner.work)
+        if is_peers_failure:
+            owner.failures[end.where] = reason
+        if owner.is_answered or owner.calls:  # another call decides
+            return
+        if is_cancelled:
+            self._answer(owner, Searched(owner.work.start, (), 0))
+        elif is_peers_failure:
+            self._start_call(owner)
+        elif isinstance(end.result, NoMachineLeft) and owner.failures:
+            self._answer(owner, _combine_failures(owner.failures))
+        else:
+            self._answer(owner, _combine_failures({end.where: reason}))
+
+    def _accept(self, owner: _Slice, end: SliceEnd, found: SliceResult) -> None:
+        if owner.is_answered:
+            return
         stopped_at, hits, samples, warnings = found
-        self._expected_ns = busy_ns
-        if find_machine(where) not in self._avoided:
-            self._tally.add(stopped_at - work.start, where)
-        author = NodeId(where) if self._has_peers and where else None
-        return Searched(stopped_at, tuple(make_hits(hits)), busy_ns, samples, warnings, author)
+        self._machines.blame(owner.failures)
+        for call in owner.calls:
+            if self._is_slow(call):
+                self._machines.name_slow(call.peer)
+            else:
+                call.cancel(running=False)
+        self._expected_ns = end.busy_ns
+        if find_machine(end.where) not in self._machines.avoided:
+            self._tally.add(stopped_at - owner.work.start, end.where)
+        author = NodeId(end.where) if self._has_peers and end.where else None
+        searched = Searched(stopped_at, tuple(make_hits(hits)), end.busy_ns, samples, warnings, author)
+        self._answer(owner, searched)
 
-    def _reject(self, work: SearchRange, where: str) -> Outcome:
-        """Handle a result that cannot be that of the slice."""
-        if not (self._has_peers and where):
-            return WorkFailed(f"kernel {work.kernel} returned an invalid result")
-        if find_machine(where) not in self._avoided:
-            self._avoided.add(find_machine(where))
-            text = "%s returned an invalid result, and gets no more of this search"
-            logging.getLogger("zlb").warning(text, humanize.text(where))
-        return Searched(work.start, (), 0)
-
-
-class _SliceCall(Call):
-    """The call that searches one slice, and its entry in the queue. It runs on no machine that is `avoided` by then."""
-
-    def __init__(
-        self,
-        queue: CallQueue,
-        spec: CallSpec,
-        work: SearchRange,
-        expected_ns: int,
-        avoided: set[str],
-        on_end: Callable[[object, str, int], None],
-    ) -> None:
-        row = work.start, work.stop, work.hits_max, tuple(map(tuple, work.patterns))
-        super().__init__(queue, spec, *pack_calls([row], {}, spec.name))
-        self.options = spec.options
-        self._work = work
-        self._expected_ns = expected_ns
-        self._avoided = avoided
-        self._report = on_end
-        if spec.files:
-            self.add_files(spec.files, os.getcwd())
-
-    def can_wait(self, ahead_ns: int) -> bool:
-        return 0 < self._expected_ns <= ahead_ns and not self.history and may_prefetch(self.options)
-
-    def take(self) -> Batch | None:
-        batch = self.make_batch(self._expected_ns)
-        if batch is not None and self._avoided:
-            given = batch.eligibility or Eligibility(frozenset())
-            batch.eligibility = given._replace(avoided=given.avoided | self._avoided.copy())
-        return batch
-
-    def finish_input(self, wait: bool) -> None:
-        pass
-
-    def _enqueue(self, is_retry: bool) -> None:
-        self._queue.offer(self, first=is_retry)
-
-    def _describe(self) -> str:
-        return f"the search of {self._work.start} to {self._work.stop - 1} with {self._spec.name}"
-
-    def _on_returned(self, batch: Batch, returned: Returned) -> None:
-        try:
-            values, errors = unpack_results(returned.results, batch.where)
-        except BaseException as error:  # noqa: BLE001 - unpickling imports modules, which may even exit
-            values, errors = [], {0: error}
-        self._finish(values, errors, batch.where, returned.busy_ns)
-
-    def _on_answered(self, answer: PeerAnswer, is_unchecked: bool) -> None:
-        self._finish(answer.values, answer.errors, answer.where, answer.busy_ns)
-
-    def _finish(self, values: list[Any], errors: dict[int, BaseException], where: str, busy_ns: int) -> None:
-        result = next(iter(errors.values())) if errors else values[0]
-        self._report(result, where, busy_ns)
-
-    def _on_failed(self, error: BaseException) -> None:
-        self._report(error, "", 0)
-
-    def _on_cancelled(self) -> None:
-        self._report(CancelledError(), "", 0)
+    def _answer(self, owner: _Slice, outcome: Outcome) -> None:
+        owner.is_answered = True
+        self._end(owner.run_id, outcome)
 
 
 def open_command_calls(
@@ -252,14 +299,24 @@ def _read_result(result: object, work: SearchRange) -> SliceResult | None:
     return found if all(work.start <= n < stopped_at for n, _ in hits) else None
 
 
-def _describe_failure(failure: str | BaseException, where: str) -> str:
-    """Return one line for the text of a kernel's failure, or for the exception of its call."""
+def _describe_failure(failure: object, work: SearchRange) -> str:
+    """Return one line for the text of a kernel's failure, the exception of its call, or an invalid result."""
     if isinstance(failure, str):
-        text = f"{failure} on {humanize.shorten(where)}" if where else failure
+        text = failure
     elif isinstance(failure, ImportError) and failure.name == SentKernel.__module__:
-        text = f"a kernel that is sent needs zlb 0.12.0 or newer: upgrade {humanize.shorten(where) or 'the workers'}"
+        text = "a kernel that is sent needs zlb 0.12.0 or newer: upgrade zlb"
     elif isinstance(failure, ZlbError):
         text = str(failure)
-    else:
+    elif isinstance(failure, BaseException):
         text = format_error(failure)
-    return humanize.text(" ".join(text.split()))
+    else:
+        text = f"kernel {work.kernel} returned an invalid result"
+    return humanize.clip(humanize.text(" ".join(text.split())))
+
+
+def _combine_failures(failures: Mapping[str, str]) -> WorkFailed:
+    """Name each reason once, the most frequent first. One machine may lack a module while the others meet a bug."""
+    peers = {reason: peer for peer, reason in failures.items()}
+    reasons = [reason for reason, _ in Counter(failures.values()).most_common()]
+    texts = [f"{reason} on {show_peer(peers[reason])}" if peers[reason] else reason for reason in reasons]
+    return WorkFailed("; ".join(texts))

@@ -102,7 +102,9 @@ class WholeSearcher:
 
     def _interrupt_if_due(self, search: WholeSearch, process: Process) -> None:
         if search.fault == "endless, Ctrl-C":
-            self.lab.wait_until(lambda: f"n = {ENDLESS} " in process.stderr, "the name of the endless integer")
+            self.lab.wait_until(
+                lambda: f"n = {ENDLESS} " in process.stderr, "the name of the endless integer"
+            )
             process.interrupt()
 
     def _search_unasked(self, search: WholeSearch) -> Iterator[Difference]:

@@ -205,6 +205,8 @@ class BatchPlacer(Subcore):
             return NotRun(why)
         if options.needs_trust:  # the submitter can run it itself
             return NO_ELIGIBLE_PEER
+        if options.awaits_voter:
+            return None
         is_outage = not peers.sessions and not peers.expelled
         if options.eligibility and not is_outage:
             return NO_ELIGIBLE_PEER

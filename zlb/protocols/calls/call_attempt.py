@@ -81,6 +81,8 @@ class Eligibility(NamedTuple):
     avoided: frozenset[str]
     """Machines, as `find_machine` names them."""
     needs_trust: bool = False
+    awaits_voter: bool = False
+    """Whether it waits without limit for such a peer, which a quorum lacks."""
 
     def admits(self, node: NodeId, is_volunteer: bool) -> bool:
         if self.needs_trust and is_volunteer:
@@ -106,6 +108,10 @@ class AttemptOptions(Struct, frozen=True, gc=False):
     @property
     def needs_trust(self) -> bool:
         return self.eligibility is not None and self.eligibility.needs_trust
+
+    @property
+    def awaits_voter(self) -> bool:
+        return self.eligibility is not None and self.eligibility.awaits_voter
 
 
 class PeerAssignment(Struct, gc=False):

@@ -1,0 +1,20 @@
+"""What the call of a slice tells the scheduler."""
+
+from unittest.mock import MagicMock, Mock
+
+from zlb.api.slice_call import SliceCall, SliceTerms
+from zlb.api.slice_machines import SliceMachines
+from zlb.calls.client.lifecycle import CallSpec
+from zlb.calls.client.options import DEFAULT_OPTIONS
+from zlb.core.work import SearchRange
+
+
+def test_a_batch_has_the_backlog_of_its_search_and_avoids_the_machines_of_both() -> None:
+    """Without a backlog each slice looks like the last, and a peer that was slow once is passed over."""
+    machines = SliceMachines()
+    machines.avoid("cheat")
+    spec = CallSpec("mine", Mock(), Mock(), DEFAULT_OPTIONS, None)
+    terms = SliceTerms(0, 500, frozenset({"failed"}), follows_failure=True)
+    queue = MagicMock()
+    batch = SliceCall(queue, spec, SearchRange("mine", b"", 0, 10, 1), terms, machines, Mock()).take()
+    assert (batch.backlog, batch.eligibility.avoided) == (500, {"cheat", "failed"})

@@ -1,0 +1,163 @@
+"""One call of a sent kernel: the adapter between a slice and the life of a call in `calls/client/lifecycle.py`."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Callable
+from concurrent.futures import CancelledError
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from zlb.calls.client.call_queue import CallQueue
+from zlb.calls.client.lifecycle import Call, CallSpec, may_prefetch
+from zlb.calls.packing.call_batch import NONE_ELIGIBLE, Batch, BatchEnd, Returned
+from zlb.calls.packing.pickled_calls import pack_calls, unpack_results
+from zlb.core.grid_errors import JobFailed
+from zlb.core.work import SearchRange
+from zlb.protocols.calls.call_attempt import Eligibility
+
+if TYPE_CHECKING:
+    from zlb.api.slice_machines import SliceMachines
+    from zlb.calls.client.answer_comparison import PeerAnswer
+
+
+class NoMachineLeft(JobFailed):
+    """The error of a call that all present machines are excluded from."""
+
+
+class SliceTerms(NamedTuple):
+    """How one call is placed."""
+
+    expected_ns: int
+    """How long it should take. With 0 it is not prefetched."""
+    backlog: int
+    """About how many slices are still to come. The scheduler passes a slower peer over only near the end."""
+    avoided: frozenset[str]
+    """Machines, besides those that the whole search avoids. If there are any, the slice is late, and goes first."""
+    follows_failure: bool
+    """Whether the slice has failed on a machine. If it fails on all, that is reported instead of waiting for more."""
+
+
+class SliceEnd(NamedTuple):
+    """How a call has ended."""
+
+    call: SliceCall
+    result: object
+    """Its value or its exception. A text is the failure of its kernel."""
+    where: str = ""
+    busy_ns: int = 0
+
+
+class SliceCall(Call):
+    """The call that searches one slice, and its entry in the queue. `on_end` is called once, in any thread."""
+
+    def __init__(
+        self,
+        queue: CallQueue,
+        spec: CallSpec,
+        work: SearchRange,
+        terms: SliceTerms,
+        machines: SliceMachines,
+        on_end: Callable[[SliceEnd], None],
+    ) -> None:
+        row = work.start, work.stop, work.hits_max, tuple(map(tuple, work.patterns))
+        super().__init__(queue, spec, *pack_calls([row], {}, spec.name))
+        self.options = spec.options
+        self.taken_at = time.monotonic()
+        """When its present attempt began; before that, when it was made."""
+        self._work = work
+        self._terms = terms
+        self._machines = machines
+        self._report = on_end
+        if spec.files:
+            self.add_files(spec.files, os.getcwd())
+
+    @property
+    def peer(self) -> str:
+        """Where it is running; empty if it is not known to have started."""
+        batch = self._batch
+        return batch.where if batch is not None else ""
+
+    @property
+    def votes(self) -> int:
+        """How many machines have returned a result that is not confirmed yet."""
+        return len(self._poll.answers) if self._poll else 0
+
+    @property
+    def may_be_prefetched(self) -> bool:
+        batch = self._batch
+        return batch is not None and batch.cost_ns > 0 and not batch.started
+
+    def can_wait(self, ahead_ns: int) -> bool:
+        return 0 < self._terms.expected_ns <= ahead_ns and not self.history and may_prefetch(self.options)
+
+    def take(self) -> Batch | None:
+        self.taken_at = time.monotonic()
+        batch = self.make_batch(self._terms.expected_ns)
+        if batch is None:
+            return None
+        batch.backlog = self._terms.backlog
+        avoided = self._terms.avoided | self._machines.avoided
+        if avoided or batch.eligibility:
+            given = batch.eligibility or Eligibility(frozenset())
+            batch.eligibility = given._replace(
+                avoided=given.avoided | avoided, awaits_voter=self._awaits_voter()
+            )
+        return batch
+
+    def finish_input(self, wait: bool) -> None:
+        pass
+
+    def _awaits_voter(self) -> bool:
+        """Return whether it waits for a further machine of its quorum, as a search by name does."""
+        check = self.options.check
+        if check is None or check.share or self.options.wait is not None:
+            return False
+        if self.votes >= check.copies:  # they differ
+            return False
+        return self.votes > 0 or not self._terms.follows_failure
+
+    def _enqueue(self, is_retry: bool) -> None:
+        self._queue.offer(self, first=is_retry or bool(self._terms.avoided))
+
+    def _describe(self) -> str:
+        return f"the search of {self._work.start} to {self._work.stop - 1} with {self._spec.name}"
+
+    def _explain_last(self, batch: Batch, end: BatchEnd) -> BaseException:
+        if end == NONE_ELIGIBLE and not self.votes:
+            return NoMachineLeft(f"no machine is left for {self._describe()}")
+        return super()._explain_last(batch, end)
+
+    def _weigh(self, batch: Batch, answer: PeerAnswer) -> None:
+        """A peer's failure is no vote. It counts against that machine in this search, and gets nobody banned."""
+        result = _choose_result(answer.values, answer.errors)
+        has_failed = isinstance(result, str | BaseException)
+        if answer.where and has_failed and self._move("fail"):
+            self._release()
+            self._report(SliceEnd(self, result, answer.where))
+            return
+        if answer.where and not has_failed:
+            self._machines.note_started(answer.where)
+        super()._weigh(batch, answer)
+
+    def _on_returned(self, batch: Batch, returned: Returned) -> None:
+        try:
+            values, errors = unpack_results(returned.results, batch.where)
+        except BaseException as error:  # noqa: BLE001 - unpickling imports modules, which may even exit
+            values, errors = [], {0: error}
+        self._report(SliceEnd(self, _choose_result(values, errors), batch.where, returned.busy_ns))
+
+    def _on_answered(self, answer: PeerAnswer, is_unchecked: bool) -> None:
+        self._report(
+            SliceEnd(self, _choose_result(answer.values, answer.errors), answer.where, answer.busy_ns)
+        )
+
+    def _on_failed(self, error: BaseException) -> None:
+        self._report(SliceEnd(self, error, self.where))
+
+    def _on_cancelled(self) -> None:
+        self._report(SliceEnd(self, CancelledError()))
+
+
+def _choose_result(values: list[Any], errors: dict[int, BaseException]) -> object:
+    return next(iter(errors.values() or values), None)

@@ -1,0 +1,63 @@
+"""What one search with a sent kernel has learned about its machines, and what it tells the user about them.
+
+    starting ──returns a slice──► started ──reports a false result, or fails where another succeeds──► avoided
+
+All of this ends with the search. The user may have changed a global, so calls and later searches use every machine.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Mapping
+
+from zlb.core import humanize
+from zlb.core.ids import find_machine
+
+LATE_S_MIN = 2.0
+
+log = logging.getLogger("zlb")
+
+
+class SliceMachines:
+    """The machines of one search. The runner's thread may read `avoided` and call `note_started`."""
+
+    def __init__(self) -> None:
+        self.avoided: frozenset[str] = frozenset()
+        self._began_at = time.monotonic()
+        self._started_at: dict[str, float] = {}
+        """When each machine returned its first slice, the earliest first."""
+        self._named_slow: set[str] = set()
+
+    def avoid(self, peer: str) -> None:
+        self.avoided |= {find_machine(peer)}
+
+    def blame(self, failures: Mapping[str, str]) -> None:
+        """Avoid these peers, and name each once with its reason. Another has returned the slice that they failed on."""
+        for peer, reason in failures.items():
+            if find_machine(peer) not in self.avoided:
+                self.avoid(peer)
+                log.warning("%s gets no more of this search: %s", show_peer(peer), reason)
+
+    def note_started(self, peer: str) -> None:
+        self._started_at.setdefault(find_machine(peer), time.monotonic())
+
+    def is_slow_to_start(self, peer: str, taken_at: float) -> bool:
+        """Return whether a peer that got a slice at that time has returned none, long after another has.
+
+        It has as long again as the first machine needed, because all may have to compile, or have slow integers.
+        """
+        if not peer or not self._started_at or find_machine(peer) in self._started_at:
+            return False
+        first_at = next(iter(self._started_at.copy().values()))
+        patience_s = max(LATE_S_MIN, first_at - self._began_at)
+        return time.monotonic() > max(taken_at, first_at) + patience_s
+
+    def name_slow(self, peer: str) -> None:
+        if find_machine(peer) not in self._named_slow:
+            self._named_slow.add(find_machine(peer))
+            log.warning("%s is slow to start, so others have searched its integers", show_peer(peer))
+
+
+def show_peer(peer: str) -> str:
+    return humanize.text(humanize.shorten(peer))
