@@ -21,6 +21,9 @@ from zlb.search.hit_limit import check_hit_limit
 from zlb.search.request import SearchRequest
 from zlb.search.run import OpenSearch
 
+DECIMAL_DIGITS = 28
+"""Python's default precision, which the threads of peers have."""
+
 
 def open_search(request: SearchRequest) -> OpenSearch:
     """Prepare a search at its target, without starting it.
@@ -65,9 +68,10 @@ def open_search(request: SearchRequest) -> OpenSearch:
 
 def _warn_of_decimal(request: SearchRequest) -> None:
     """A search by name carries only its parameters."""
-    from zlb.calls.program.common.numeric_settings import has_default_decimal
+    import decimal
 
-    if not has_default_decimal():
+    context = decimal.getcontext()
+    if (context.prec, context.rounding) != (DECIMAL_DIGITS, decimal.ROUND_HALF_EVEN):
         text = "the installed kernel %s does not get your decimal context: set that within its function"
         logging.getLogger("zlb").warning(text, request.job.kernel)
 

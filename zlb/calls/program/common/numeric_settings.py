@@ -65,10 +65,8 @@ def _make_default_context(decimal: Any) -> Any:
 
 def _has_default_python_settings() -> bool:
     """A shortcut for the first three of `_LIBRARIES`, which nearly every program has imported."""
-    return sys.get_int_max_str_digits() == sys.int_info.default_max_str_digits and has_default_decimal()
-
-
-def has_default_decimal() -> bool:
+    if sys.get_int_max_str_digits() != sys.int_info.default_max_str_digits:
+        return False
     if "decimal" not in sys.modules:
         return True
     try:
