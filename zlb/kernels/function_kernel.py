@@ -14,6 +14,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, overload
 
+from zlb.kernels.functions.plain_search import PlainSearch, list_missing_packages
 from zlb.kernels.functions.user_function import INTEGERS_MAX, UserFunction
 from zlb.kernels.interface import Kernel, KernelError
 from zlb.kernels.python_turns import python_turn
@@ -81,8 +82,12 @@ class FunctionKernel(UserFunction):
 
         return check
 
-    def prepare(self, params: Mapping[str, object], *, is_prompt: bool = False) -> FunctionSearch:
+    def prepare(
+        self, params: Mapping[str, object], *, is_prompt: bool = False
+    ) -> FunctionSearch | PlainSearch:
         """Wait for the compiler, however long it takes, unless `is_prompt`."""
+        if missing := list_missing_packages():
+            return PlainSearch(self, self.read(params), missing)
         from zlb.kernels.functions.search import FunctionSearch
 
         return FunctionSearch(self, self.read(params), is_prompt)
@@ -119,6 +124,8 @@ class FunctionKernel(UserFunction):
                     given += f": on the command line, write digits as {parameter.name}='json:\"007\"'"
                 if type(value).__module__ == "numpy":
                     given += ": NumPy's numbers compute differently, so convert it with .item()"
+                elif type(value) is int and kind is int:
+                    given += ": make a larger one a global variable"
                 raise KernelError(
                     f"parameter {parameter.name} of {self.name} must be {_describe_kind(kind)}{given}"
                 )

@@ -10,6 +10,7 @@ Imports are late so that a search on this machine loads neither ZeroMQ nor the t
 
 from __future__ import annotations
 
+import logging
 import time
 
 from zlb.core import humanize
@@ -19,6 +20,9 @@ from zlb.core.limits import COUNT_MAX, TEXT_BYTES_MAX
 from zlb.search.hit_limit import check_hit_limit
 from zlb.search.request import SearchRequest
 from zlb.search.run import OpenSearch
+
+DECIMAL_DIGITS = 28
+"""Python's default precision, which the threads of peers have."""
 
 
 def open_search(request: SearchRequest) -> OpenSearch:
@@ -33,6 +37,9 @@ def open_search(request: SearchRequest) -> OpenSearch:
     request = request.with_options(
         certified=request.certificate is not None, submitted_wall_ns=time.time_ns()
     )
+    is_elsewhere = bool(request.target.endpoints) or request.target.engine is not None
+    if is_elsewhere and request.has_users_kernel and not request.sends_kernel:
+        _warn_of_decimal(request)
     if request.target.endpoints:
         from zlb.search.search_bans import apply_bans
 
@@ -57,6 +64,16 @@ def open_search(request: SearchRequest) -> OpenSearch:
     request = request.with_options(chunk_count=min(request.options.chunk_count, COUNT_MAX))
     job = fit_to_trackers(request.job, request.make_oracle())
     return TrackedSearch(request._replace(job=job))
+
+
+def _warn_of_decimal(request: SearchRequest) -> None:
+    """A search by name carries only its parameters."""
+    import decimal
+
+    context = decimal.getcontext()
+    if (context.prec, context.rounding) != (DECIMAL_DIGITS, decimal.ROUND_HALF_EVEN):
+        text = "the installed kernel %s does not get your decimal context: set that within its function"
+        logging.getLogger("zlb").warning(text, request.job.kernel)
 
 
 def find_fallback(request: SearchRequest, error: ZlbError) -> tuple[SearchRequest, str] | None:

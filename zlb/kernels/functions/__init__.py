@@ -3,6 +3,7 @@
 Read `search.py` first:
 
     search.py        runs compiled code, and lets Python compute what that leaves
+    plain_search.py  its substitute where the compiler's packages are missing
     loop_choice.py   compiles again if that pays; background.py has its thread
     user_function.py what a result means, and where an exception comes from
     sources.py       the text of a function, checked against the code that is loaded

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from zlb.kernels.functions.compiler.code import Reason
@@ -35,7 +35,9 @@ class Runner(Protocol):
 class Loop(Protocol):
     """A kernel's compiled code. Several threads may run it at the same time."""
 
-    def open(self, stop_flag: Any) -> Runner: ...
+    def open(self, stop_flag: Any) -> tuple[Runner, Callable[[], int]]:
+        """Return a runner, and what tells other threads how many integers its present batch has tested."""
+        ...
 
 
 class PythonLoop:
@@ -44,9 +46,9 @@ class PythonLoop:
     def __init__(self, reason: Reason) -> None:
         self.reason = reason
 
-    def open(self, stop_flag: Any) -> Runner:
+    def open(self, stop_flag: Any) -> tuple[Runner, Callable[[], int]]:
         def run(start: int, stop: int, hits_max: int, records_max: int) -> Batch:
             end = min(stop, start + records_max)
             return Batch(end, range(start, end), [-1], [self.reason])
 
-        return run
+        return run, lambda: 0

@@ -6,6 +6,7 @@ import ctypes
 import hashlib
 import platform
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
@@ -104,7 +105,7 @@ class NativeLoop:
         self._code = code
         return self
 
-    def open(self, stop_flag: Any) -> Runner:
+    def open(self, stop_flag: Any) -> tuple[Runner, Callable[[], int]]:
         buffers = {
             "stop_flag": stop_flag,
             "addresses": self._addresses,
@@ -123,7 +124,7 @@ class NativeLoop:
             integers, results = buffers["records"][: frame.record_count].T.tolist()
             return Batch(start + tested, integers, results, self._reasons)
 
-        return run
+        return run, lambda: frame.progress
 
 
 def _find_address(target: Any) -> int:

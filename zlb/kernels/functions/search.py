@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from functools import partial
 from time import perf_counter_ns
@@ -13,6 +13,7 @@ from zlb.kernels.functions.loop_choice import LoopChoice
 from zlb.kernels.functions.loops import RECORDS_MAX, Batch
 from zlb.kernels.functions.user_function import INTEGERS_MAX, UserFunction
 from zlb.kernels.interface import Found, Hit, KernelError
+from zlb.kernels.long_integers import Position
 from zlb.kernels.python_turns import python_turn
 
 TURN_NS = 20_000_000
@@ -24,6 +25,8 @@ class FunctionSearch:
 
     def __init__(self, kernel: UserFunction, values: tuple[Any, ...], is_prompt: bool = False) -> None:
         self._kernel = kernel
+        self._named: set[int] = set()
+        """See `Position`."""
         self._compute = _bind(kernel.function, values)
         self._choice = LoopChoice(kernel, values, is_prompt)
 
@@ -42,24 +45,31 @@ class FunctionSearch:
             raise KernelError(
                 f"{self._kernel.name} got an invalid range [{start}, {stop}) or hits_max {hits_max}"
             )
+        with Position(self._kernel.name, self._named) as position:
+            return self._search(start, stop, stop_flag, hits_max, position)
+
+    def _search(self, start: int, stop: int, stop_flag: Any, hits_max: int, position: Position) -> Found:
         flag = memoryview(stop_flag)
         hits: list[Hit] = []
         loop = self._choice.loop
-        run = loop.open(stop_flag)
+        run, count_tested = loop.open(stop_flag)
         # Batches begin small, so that Python raises its exception before compiled code goes on, perhaps for ever.
         records_max = 1
         while start < stop and len(hits) < hits_max and not flag[0]:
             if loop is not self._choice.loop:
                 loop = self._choice.loop
-                run = loop.open(stop_flag)
+                run, count_tested = loop.open(stop_flag)
             began_ns = perf_counter_ns()
+            position.follow_compiled(start, count_tested)
             batch = run(start, stop, hits_max - len(hits), records_max)
+            integers = position.follow_python(batch.integers)
             compiled_ns = perf_counter_ns() - began_ns
             result = next((one for one in batch.results if one < 0), 0)
             with python_turn if result else nullcontext():
                 began_ns = perf_counter_ns()
-                start = self._finish_batch(batch, flag, hits, hits_max)
+                start = self._finish_batch(batch, integers, flag, hits, hits_max)
                 finishing_ns = perf_counter_ns() - began_ns
+            position.clear()
             self._choice.account(
                 loop, batch.reasons[-1 - result] if result else None, compiled_ns, finishing_ns
             )
@@ -68,11 +78,13 @@ class FunctionSearch:
             )
         return Found(start, tuple(hits))
 
-    def _finish_batch(self, batch: Batch, flag: memoryview, hits: list[Hit], hits_max: int) -> int:
+    def _finish_batch(
+        self, batch: Batch, integers: Iterator[int], flag: memoryview, hits: list[Hit], hits_max: int
+    ) -> int:
         """Add the hits of a batch, and return the first integer that is not tested."""
         known = {n: result for n, result in zip(batch.integers, batch.results, strict=False) if result > 0}
         compute = partial(self._look_up, known) if known else self._compute
-        for n in batch.integers:  # every step here costs a cheap kernel in Python a few percent
+        for n in integers:  # every step here costs a cheap kernel in Python a few percent
             if flag[0] and n not in known:
                 return n
             try:

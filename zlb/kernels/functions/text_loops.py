@@ -53,18 +53,21 @@ class TextLoops:
         self._loops: dict[Int, Loop] = {}
         """What searches each: `meanwhile` until it is compiled."""
 
-    def open(self, stop_flag: Any) -> Runner:
-        runners: dict[Loop, Runner] = {}
+    def open(self, stop_flag: Any) -> tuple[Runner, Callable[[], int]]:
+        opened = {self.meanwhile: self.meanwhile.open(stop_flag)}
+        loop = self.meanwhile
 
         def run(start: int, stop: int, hits_max: int, records_max: int) -> Batch:
+            nonlocal loop
             integers = find_decade(start) if self._counts_digits else ALL_INTEGERS
-            loop = self._advance(integers)
-            if loop not in runners:
-                runners[loop] = loop.open(stop_flag)
-            batch = runners[loop](start, min(stop, integers.hi + 1), hits_max, records_max)
+            chosen = self._advance(integers)
+            if chosen not in opened:
+                opened[chosen] = chosen.open(stop_flag)
+            loop = chosen
+            batch = opened[loop][0](start, min(stop, integers.hi + 1), hits_max, records_max)
             return batch._replace(reasons=[WAITING] * len(batch.reasons)) if loop is self.meanwhile else batch
 
-        return run
+        return run, lambda: opened[loop][1]()
 
     def _advance(self, integers: Int) -> Loop:
         """Take the next step towards the code for these integers, and return the loop to use now."""
