@@ -34,7 +34,7 @@ def compiled(monkeypatch):
     return counts
 
 
-def draw(body, start=0, count=70, vectors="", more="", outside=""):
+def draw(body, start=0, count=70, vectors="avx512", more="", outside=""):
     source = (
         f"{HEAD}\n{dedent(outside)}\n@zlb.kernel\ndef puzzle(n: int{more}):\n{indent(dedent(body), '    ')}\n"
     )
@@ -219,6 +219,14 @@ def test_seeds_give_pythons_numbers_in_helpers_and_generators():
         return fold(deck + own.sample(range(n % 40 + 3), 3)) + roll(1000) + own.getrandbits(n % 60 + 1)
     """
     check_compiled(body, 2**33 - 35)
+
+
+@pytest.mark.parametrize(
+    ("test", "has_lanes"), [("str(n)", False), ("hashlib.md5(bytes(n % 9)).digest()[0]", True)]
+)
+def test_a_loop_of_any_length_gets_lanes_only_beside_a_hash(test, has_lanes, compiled):
+    check_compiled(f"steps = 1\nwhile {test} and n > steps:\n    steps *= 2\nreturn steps", vectors="")
+    assert (compiled[-1] > 1) == has_lanes
 
 
 @pytest.mark.parametrize("modulus", ["n + 1", "-(n * n + 1)", "(n | 1) << 70", "2**255 - 19 - n % 3"])

@@ -56,8 +56,8 @@ GENESIS = Block("genesis", 5)
 
 def fold(data):
     total = len(data)
-    for byte in data:
-        total = (total * 31 + byte) & 0xFFFFFFFF
+    for at in range(len(data)):  # a loop over the text itself would be unrolled, which takes LLVM longer
+        total = (total * 31 + data[at]) & 0xFFFFFFFF
     return total
 
 

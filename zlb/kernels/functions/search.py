@@ -11,8 +11,8 @@ from typing import Any
 
 from zlb.kernels.functions.loop_choice import LoopChoice
 from zlb.kernels.functions.loops import RECORDS_MAX, Batch
-from zlb.kernels.functions.user_function import INTEGERS_MAX, UserFunction
-from zlb.kernels.interface import Found, Hit, KernelError
+from zlb.kernels.functions.user_function import DIGEST, INTEGERS_MAX, UserFunction
+from zlb.kernels.interface import Found, Hit, KernelError, make_hits
 from zlb.kernels.long_integers import Position
 from zlb.kernels.python_turns import python_turn
 
@@ -67,7 +67,10 @@ class FunctionSearch:
             result = next((one for one in batch.results if one < 0), 0)
             with python_turn if result else nullcontext():
                 began_ns = perf_counter_ns()
-                start = self._finish_batch(batch, integers, flag, hits, hits_max)
+                if result:
+                    start = self._finish_batch(batch, integers, flag, hits, hits_max)
+                else:
+                    start = _take_hits(batch, hits, hits_max)
                 finishing_ns = perf_counter_ns() - began_ns
             position.clear()
             self._choice.account(
@@ -101,6 +104,14 @@ class FunctionSearch:
 
     def _look_up(self, known: dict[int, int], n: int) -> Any:
         return known.get(n) or self._compute(n)
+
+
+def _take_hits(batch: Batch, hits: list[Hit], hits_max: int) -> int:
+    """Like `_finish_batch`, if Python has nothing to compute. Dense hits would cost more than their search."""
+    wanted = hits_max - len(hits)
+    digests = map(DIGEST.pack, batch.results[:wanted])
+    hits += make_hits(zip(batch.integers, digests, strict=False))
+    return batch.integers[wanted - 1] + 1 if len(hits) == hits_max else batch.stopped_at
 
 
 def _bind(function: Any, values: tuple[Any, ...]) -> Callable[[int], Any]:

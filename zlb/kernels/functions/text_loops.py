@@ -64,10 +64,15 @@ class TextLoops:
             if chosen not in opened:
                 opened[chosen] = chosen.open(stop_flag)
             loop = chosen
-            batch = opened[loop][0](start, min(stop, integers.hi + 1), hits_max, records_max)
+            run_loop, _ = opened[loop]
+            batch = run_loop(start, min(stop, integers.hi + 1), hits_max, records_max)
             return batch._replace(reasons=[WAITING] * len(batch.reasons)) if loop is self.meanwhile else batch
 
-        return run, lambda: opened[loop][1]()
+        def count_tested() -> int:
+            _, count = opened[loop]
+            return count()
+
+        return run, count_tested
 
     def _advance(self, integers: Int) -> Loop:
         """Take the next step towards the code for these integers, and return the loop to use now."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import os
+import struct
 from collections.abc import Callable
 from traceback import walk_tb
 from typing import Any
@@ -12,6 +13,8 @@ from zlb.kernels.interface import KernelError
 
 INTEGERS_MAX = 1 << 63
 """The first integer that does not fit a signed word."""
+DIGEST = struct.Struct(">Q")
+"""A hit's digest is its result."""
 
 
 class UserFunction:
@@ -31,7 +34,7 @@ class UserFunction:
             raise type(error)(f"{self.name} returned {value!r:.40}; return True, False or a number") from None
         if not 0 < (number or float(value)) < INTEGERS_MAX:
             raise KernelError(f"{self.name} returned {str(value)[:40]}; results must be from 0 to 2**63 - 1")
-        return number.to_bytes(8, "big")
+        return DIGEST.pack(number)
 
     @property
     def place(self) -> tuple[str, int]:

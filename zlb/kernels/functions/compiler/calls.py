@@ -35,6 +35,7 @@ from zlb.kernels.functions.user_function import UserFunction
 
 SITE_LENGTH_MAX = 100
 """Limits the depth of calls. The library calls itself for nested sequences, which may contain themselves."""
+CACHED = type(cache(len))
 NO_SOURCE = "a function whose source cannot be read, or has changed since its import"
 
 
@@ -112,6 +113,8 @@ class Calls:
         if type(callee) is MethodType:
             callee, arguments = callee.__func__, [lift(self._flow, callee.__self__), *arguments]
         function = callee.function if isinstance(callee, UserFunction) else callee
+        if type(function) is CACHED:
+            self._flow.give_up(f"{text}, which has a `functools` cache")
         if not isinstance(function, FunctionType) or is_library(function.__globals__.get("__name__")):
             self._flow.give_up(text)
         return self._call_function(text, function, arguments, keywords)

@@ -41,7 +41,7 @@ from zlb.kernels.functions.compiler.constants import (
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.integers import ONE, ZERO
 from zlb.kernels.functions.compiler.objects import Member
-from zlb.kernels.functions.compiler.text import digits, letters, methods, strings
+from zlb.kernels.functions.compiler.text import digits, letters, methods, strings, words
 from zlb.kernels.functions.compiler.values import (
     NONE,
     WORD_MAX,
@@ -249,6 +249,13 @@ def _require_text(flow: Flow, /) -> Value:
     return NONE
 
 
+def _mix_words(flow: Flow, *operands: Value) -> Value:
+    """Translate `twister.mix` with 32 bits, of which a vector has twice as many, and multiplies them faster."""
+    own, before, factor, addend = (words.narrow(flow, integers.demand(flow, one)) for one in operands)
+    steps = ("lshr", 30), ("xor", before), ("mul", factor), ("xor", own), ("add", addend)
+    return words.widen(flow, words.chain(flow, before, *steps), 0, twister.MASK)
+
+
 def _apply_unary(name: str, flow: Flow, a: Value, /) -> Value:
     return numbers.compute_unary(flow, name, a)
 
@@ -336,6 +343,7 @@ FUNCTIONS: dict[Any, Translation] = {
     library.list_values: constants.list_values,
     library.unsupported: _refuse,
     random.Random: twister.Random,
+    twister.mix: _mix_words,
     twister.require_text: _require_text,
 }
 METHODS: dict[tuple[Any, str], Translation] = {

@@ -35,13 +35,13 @@ def mix(own: Any, before: Any, factor: Any, addend: Any) -> Any:
 def fill_state(state: Any, low: Any, high: Any) -> None:
     """Seed with two words. The first of Python's two passes is computed twice, which is faster than storing it."""
     odd = high + 1 if high else low
-    first = word = mix(int(INITIAL[1]) & MASK, int(INITIAL[0]) & MASK, 1664525, low)
+    first = word = mix(int(INITIAL[1]), int(INITIAL[0]), 1664525, low)
     for at in range(2, WORDS):
-        word = mix(int(INITIAL[at]) & MASK, word, 1664525, low if at & 1 else odd)
+        word = mix(int(INITIAL[at]), word, 1664525, low if at & 1 else odd)
     second = mixed = mix(first, word, 1664525, odd)
     word = first
     for at in range(2, WORDS):
-        word = mix(int(INITIAL[at]) & MASK, word, 1664525, low if at & 1 else odd)
+        word = mix(int(INITIAL[at]), word, 1664525, low if at & 1 else odd)
         mixed = mix(word, mixed, 1566083941, -at)
         state[at] = mixed
     state[0], state[1], state[WORDS] = 0x80000000, mix(second, mixed, 1566083941, -1), 0
