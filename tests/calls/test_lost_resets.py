@@ -114,7 +114,7 @@ class Engine:
     def beta(self, beta):
         self._beta = beta
         self.cache.clear()
-    def close(self):
+    def drop_fit(self):
         self._fit = None
 engine = Engine()
 def score(k):
@@ -172,7 +172,7 @@ RESETS = [
     (CLASS, SET + "model.Model.scale.cache_clear()", "Model.scale"),
     (OBJECT, SET + "model.engine.cache.clear()", "engine.cache"),
     (OBJECT, SET + "model.engine.reset()", "engine.cache"),
-    (OBJECT, SET + "model.engine.close()", "engine._fit"),
+    (OBJECT, SET + "model.engine.drop_fit()", "engine._fit"),
     (OBJECT, SET + "model.engine = model.Engine()", "engine._fit engine.cache engine.table"),
     (OBJECT, "model.engine.beta = alpha", "engine.cache"),
     (OBJECT, SET + "vars(model.engine).pop('table', None)", "engine.table"),

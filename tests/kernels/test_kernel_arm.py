@@ -196,7 +196,7 @@ def test_arm_finds_what_hashlib_finds(
 
 
 def search_on_arm(kernel, start, count, tmp_path, monkeypatch):
-    """Return the results that are not 0, by their integers. The kernel may use an arena and tables, but no C function."""
+    """Return the results that are not 0, by their integers. The kernel may call no C function."""
     player.review_at_once(monkeypatch.setattr)
     monkeypatch.setattr(module, "list_supported", lambda: [VARIANTS["generic"]])
     programs = []

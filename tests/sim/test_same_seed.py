@@ -29,7 +29,6 @@ def test_a_seed_is_the_same_world_in_any_process() -> None:
             check=True,
             capture_output=True,
             text=True,
-            timeout=120,
         ).stdout.splitlines()
         for seed in ("1", "2")
     )

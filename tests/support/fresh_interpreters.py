@@ -27,6 +27,7 @@ from dataclasses import dataclass
 from importlib import import_module
 from multiprocessing.connection import Pipe, wait
 from pathlib import Path
+from types import SimpleNamespace
 
 import hypothesis
 import psutil
@@ -158,7 +159,7 @@ class Dispatcher:
         match message:
             case "collected", int(count), int(deselected):
                 session.testscollected += count
-                hook.pytest_deselected(items=[None] * deselected)
+                hook.pytest_deselected(items=[SimpleNamespace()] * deselected)
             case "started", str(nodeid):
                 lane.test = nodeid
             case "report", dict(fields):
