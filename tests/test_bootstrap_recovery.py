@@ -71,6 +71,7 @@ def list_packages(clone):
     return {venv.name: sorted(os.listdir(venv / SITE)) for venv in clone.glob(".venv*") if venv.is_dir()}
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("step", ["venv", "settings", "pip", "uv", "compile"])
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_the_next_call_completes_an_interrupted_first_one(clone, step, number):

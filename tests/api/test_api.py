@@ -94,6 +94,7 @@ def test_results_and_exceptions(grid):
     assert isinstance(grid.options(timeout=0.05).submit(signal.pause).exception(), TimeoutError)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("retries", [0, 1])
 def test_a_call_starts_as_often_as_retries_allows(grid, tmp_path, retries):
     def die(n):

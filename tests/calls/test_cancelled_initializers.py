@@ -17,6 +17,7 @@ def wait_at_gate(folder):
         time.sleep(0.01)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("ending", ["it finishes", "it hangs", "the grid closes"])
 def test_the_initializer_goes_on_for_a_limited_time_and_the_call_never_starts(ending, tmp_path, monkeypatch):

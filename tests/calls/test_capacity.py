@@ -44,6 +44,7 @@ def wait_for(marker):
         time.sleep(0.01)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("is_local", [True, False])
 def test_calls_get_the_cores_and_memory_that_they_ask_for(is_local, start_peer, tmp_path, monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", "7")

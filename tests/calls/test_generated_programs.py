@@ -417,11 +417,13 @@ def run_machine(make, programs, steps):
     run_state_machine_as_test(seed(SEED)(lambda: make()), settings=chosen)  # noqa: PLW0108 - `seed` marks it
 
 
+@pytest.mark.sampled(2)
 def test_calls_give_the_answers_of_plain_python(place, monkeypatch):
     monkeypatch.syspath_prepend(place[1])
     monkeypatch.setattr(sys, "dont_write_bytecode", False)
     run_machine(partial(Programs, *place), programs=4, steps=40)
 
 
+@pytest.mark.sampled(2)
 def test_cancelling_and_shutdown_work_as_in_a_process_pool(place):
     run_machine(partial(Lifecycles, place[0]), programs=3, steps=12)

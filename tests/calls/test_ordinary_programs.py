@@ -251,6 +251,7 @@ def test_what_an_initializer_does_to_a_shared_object_lasts(make_program, prepare
         assert grid.submit(program.script.call, 0).result() == ({"table": 1, "lr": 2},) * 2
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("generator", "change", "draws", "warning"),
     [

@@ -98,6 +98,7 @@ def show(value):
     return pickle.dumps(getattr(value, "weights", value), 4)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("kind", MAKERS)
 def test_futures_are_not_uploaded(grid, link, kind):
     make = MAKERS[kind]

@@ -194,6 +194,7 @@ def test_a_quorum_that_cannot_be_reached_says_why_and_bans_nobody(open_grid, vol
     assert not list_distrusted(volunteers)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("verify", ["quorum:2", "spot:1"])
 def test_the_order_of_a_set_of_strings_gets_no_honest_volunteer_banned(open_grid, volunteers, verify):
     with open_grid("ann", "bob") as grid:

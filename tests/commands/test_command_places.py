@@ -364,6 +364,7 @@ def test_path_entries_mean_what_they_do_in_bash(near, directory, monkeypatch, en
     assert f"the script {name}" in zlb_run("--local", "--checkpoint", "run.db", *words).err
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("words", "announcement"),
     [

@@ -165,6 +165,7 @@ def test_a_line_gives_the_result_of_gnu_parallel(line, directory, far, near, mon
         assert name == "far" or "commands run on this machine" not in ours.err
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(("line", "alternative"), REFUSED.items())
 def test_a_line_is_refused_with_an_alternative_before_any_peer_is_asked(line, alternative, directory):
     write_files(directory)

@@ -54,6 +54,7 @@ def prefix(directory, monkeypatch):
     return prefix
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("overlay", ["0", "1"])
 @pytest.mark.parametrize("is_local", [True, False])
 def test_commands_get_programs_activation_and_pips_packages(

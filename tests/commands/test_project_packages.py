@@ -49,6 +49,7 @@ def environment(directory, wheel, monkeypatch):
     return environment
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("overlay", ["0", "1"])
 @pytest.mark.parametrize("is_local", [True, False])
@@ -117,6 +118,7 @@ def test_a_checkpoint_warns_after_the_packages_have_changed(environment):
     assert "another state of the requirements" in zlb_run(*words).err
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("is_private", [False, True])
 def test_a_job_runs_neither_a_later_edit_nor_a_namesake(
@@ -157,6 +159,7 @@ def test_uv_run_with_follows_to_a_peer_and_into_a_job_that_outlives_it(bare, whe
     assert subprocess.check_output([*start, *bare.option, *words]) == b"1\n7\n"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("overlay", ["0", "1"])
 def test_site_packages_has_the_files_and_changes_to_it_stay_private(environment, wheel, monkeypatch, overlay):

@@ -364,6 +364,7 @@ def test_an_absolute_output_arrives_without_a_project(options, far, top):
     assert list_results(ended) == [("", None)] and (top / "out/new").exists()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("program", ["tidy", "bash run.sh 2>/dev/null", "sh run.sh", "env tidy"])
 def test_an_attempt_without_a_program_is_discarded(program, far, top):

@@ -27,6 +27,7 @@ def old_and_new(tmp_path_factory, tmp_path, monkeypatch):
         yield releases.install(RELEASE_0_3, "desk"), releases.install(CURRENT, "desk")
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "words",
     [
@@ -98,6 +99,7 @@ def test_an_old_checkpoint_finishes_in_sh_unless_its_command_has_changed(old_and
     assert new.run(*run, "--if-changed", "restart", "echo $0 new", ":::", "a").out == "bash new a\n"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("ours", "theirs"),
     pair_releases((CURRENT, PREVIOUS), (PREVIOUS, CURRENT), (CURRENT, RELEASE_0_4), (RELEASE_0_4, CURRENT)),

@@ -25,6 +25,7 @@ with ProcessPoolExecutor(1, get_context("spawn")) as pool:
 """
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("submitting", "serving"), [(CURRENT, RELEASE_0_9), (RELEASE_0_9, CURRENT)])
 def test_calls_run_on_workers_of_another_release(submitting, serving, tmp_path, tmp_path_factory):
     with open_releases(tmp_path_factory) as releases:

@@ -9,6 +9,7 @@ from tests.compat.releases import CURRENT, PREVIOUS, ZLB, open_releases
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("serving", "following"), [(CURRENT, PREVIOUS), (PREVIOUS, CURRENT)])
 @pytest.mark.parametrize("kind", ["publish", "serve"])
 def test_a_follower_outlives_a_restart_of_the_other_release(tmp_path_factory, serving, following, kind):

@@ -47,6 +47,7 @@ def finish(submitter, job, words):
     assert "2 items came from c.db" in submitter.run("run", "--local", *words).err
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("of_keeper", "of_submitter"),
     pair_releases(

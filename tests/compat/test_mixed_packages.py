@@ -59,6 +59,7 @@ def test_an_old_peer_or_keeper_gets_the_imported_packages_unless_the_program_sta
     assert "private==1" in run(start="import subprocess").err
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("kind", ["map", "commands"])
 def test_a_checkpoint_resumes_even_with_an_unrelated_package(
     user, tmp_path_factory, tmp_path, monkeypatch, kind

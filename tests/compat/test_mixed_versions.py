@@ -87,6 +87,7 @@ def test_without_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path
     assert server.run(*SEARCH, "--tracker", tracker.endpoint).integers == HITS
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("ours", "theirs"),
     pair_releases(

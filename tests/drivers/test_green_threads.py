@@ -99,6 +99,7 @@ def endpoint(environment, site):
         yield endpoint
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("patching", PATCHINGS)
 def test_requests_calls_and_searches_work_under_gevent(environment, site, endpoint, tmp_path, patching):

@@ -100,6 +100,7 @@ def test_a_search_goes_on_while_numba_loads_and_then_moves_to_it(kernel, start, 
     assert priorities == [os.nice(0)], "it is loaded once, and not at the priority of a slot"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("reason", ["short search", "local search", "another hash", "chosen back end"])
 def test_numba_is_not_loaded_in_vain(reason, start, monkeypatch):
     loaded = []

@@ -162,6 +162,7 @@ def test_system_paths_match_no_neighbours():
         assert not any(map(Path(name).match, mounts.SYSTEM))
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "command",

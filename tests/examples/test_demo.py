@@ -56,6 +56,7 @@ def test_three_die_and_the_answer_is_right(demo: Process, tmp_path: Path) -> Non
     demo.wait_for("cost of the crashes: .* twice")
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP])
 def test_leaves_nothing_when_interrupted(demo: Process, tmp_path: Path, number: signal.Signals) -> None:
     while count_processes(tmp_path) < 8:  # the six, the demo, and the guard

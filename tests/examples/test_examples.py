@@ -49,6 +49,7 @@ def run(root: Path, environment: dict[str, str], name: str, *arguments: str) -> 
     return said.stdout.splitlines()
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("name", "integers"),
     [

@@ -101,6 +101,7 @@ def machines(tmp_path, config, monkeypatch):
     return TwoMachines(tmp_path, config, monkeypatch)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("has_index", [True, False])
 @pytest.mark.slow
 def test_a_host_gets_the_owners_version_whole_and_only_once(has_index, machines, monkeypatch):

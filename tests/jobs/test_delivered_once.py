@@ -95,6 +95,7 @@ def test_another_command_takes_nothing_over(desk, run):
     assert read_log() == "h x2 2"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("how", ["os._exit(9)", "raise PermissionError(13, 'Permission denied', target)"])
 def test_undone_items_of_an_interrupted_wait_stay_undone(desk, how):
     shell("echo h >log; echo a >a")

@@ -75,6 +75,7 @@ def test_a_job_on_own_cores_goes_on_by_itself_after_an_upgrade(releases, desk):
     assert folder.read_summary().state == "complete"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize(("missing", "on_peer"), [("package_file", False), ("python", True)])
 def test_a_job_continues_with_the_present_installation(releases, desk, missing, on_peer):

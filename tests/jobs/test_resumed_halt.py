@@ -13,6 +13,7 @@ from zlb.maps.stored_turns import take_turns
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("is_detached", [False, True])
 @pytest.mark.parametrize(
     ("rule", "codes", "repeated"),
@@ -36,6 +37,7 @@ def test_a_run_with_too_few_successes_fails_each_time(desk):
         assert "--halt" not in desk("run", *words, code=6).err
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("rule", "codes", "exit_code"), [("soon,fail=50%", "101111", 6), ("soon,success=3", "100000", 0)]
 )
@@ -59,6 +61,7 @@ def test_stored_output_behind_the_halt_is_printed_in_no_mode(desk):
     assert desk("wait", code=6).out == "1\n2\n"
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("rule", "arrivals", "reported"),
     [

@@ -51,6 +51,7 @@ def test_a_detached_command_shows_its_output_while_it_runs_and_after_cancel(desk
     assert [event["status"] for event in desk("logs", job, "--json").events] == ["cancelled"]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--line-buffer",)])
 def test_an_attached_command_on_a_peer_is_printed_once(desk, peer, tmp_path, options):

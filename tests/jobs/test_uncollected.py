@@ -36,6 +36,7 @@ def test_a_run_is_warned_until_the_files_for_its_directory_are_collected(desk, t
     assert "still has files" not in zlb_run("echo", ":::", "b").err
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("words", [WITH_FILE, ("--project", "touch", ":::", "a")], ids=["output", "project"])
 def test_a_run_is_warned_of_files_for_any_part_of_its_project(desk, tmp_path, monkeypatch, words):
     desk.environment.pop("VIRTUAL_ENV", None)
@@ -72,6 +73,7 @@ def test_forget_asks_on_a_terminal(desk, monkeypatch):
         assert folder.exists() == exists
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("words", "is_typed"), [(["-ic", "%s; :"], True), (["-c", "%s; :"], False), (["-c", "exec %s"], False)]
 )

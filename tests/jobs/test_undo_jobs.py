@@ -34,6 +34,7 @@ def run(*words, is_detached):
     return call(*RUN, "--detach", *words) + call("wait")
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("is_detached", [False, True])
 def test_a_checkpoint_runs_the_undone_items_again(is_detached):
     words = (
@@ -59,6 +60,7 @@ def test_a_checkpoint_runs_the_undone_items_again(is_detached):
     assert "1 item came from" in said and "the checkpoint" not in said
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("is_detached", [False, True])
 def test_a_job_without_a_record_does_not_let_an_earlier_one_be_undone(is_detached):
     run("rm", ":::", "a", is_detached=False)
@@ -67,6 +69,7 @@ def test_a_job_without_a_record_does_not_let_an_earlier_one_be_undone(is_detache
     assert (Path("a").exists(), len(list(Path("../state/undo").iterdir()))) == (False, 1)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("is_detached", [False, True])
 def test_a_checkpoint_does_not_double_the_changes_of_an_undo_that_was_taken_back(is_detached):
     words = "--checkpoint", "../c.db", "echo {} >> a", ":::", "1", "2"

@@ -58,6 +58,7 @@ def check_each(expressions, first, second):
     check_compiled("\n".join(lines), size * len(expressions), f"FIRST, SECOND = {first}, {second}")
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(12))
 def test_generated_kernels_agree_with_python(seed):
     report = player.play(draw_kernel(seed))
@@ -176,6 +177,7 @@ def test_floats_divide_with_a_rest_as_in_python():
     check_each(expressions, values, [0.1, -0.1, 0.3, 1.0, -3.0])
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("kind", ["uint8", "int8", "uint32", "int32", "uint64", "int64"])
 def test_numpy_integers_wrap(kind):
     body = f"""

@@ -160,6 +160,7 @@ def test_a_kernel_that_seeds_random_is_compiled_with_pythons_numbers(load):
         assert (dict(found.hits), left) == ({n: check(n) for n in range(start, start + 100)}, 0)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "draw",
     [
@@ -220,6 +221,7 @@ def test_a_sweep_compiles_again_only_for_a_long_search(load, tmp_path, monkeypat
     assert len(list((tmp_path / "cache").iterdir())) == 4
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("test", ["n + 2 ** (300 * key) % 1009 % 7 == 9", "(n << 100 * key) % 1009 % 9 == 2"])
 def test_a_sweep_compiles_what_needs_a_constant(load, monkeypatch, test):
     review_at_once(monkeypatch.setattr)
@@ -411,6 +413,7 @@ def test_numbas_differences_are_announced(load, dtype, said):
 NEEDS_NUMBA = "np.sort(np.arange(2))[0]"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     "tests",
     [

@@ -62,6 +62,7 @@ def list_hits(search, start, stop, hits_max=10**6):
     return [hit.n for hit in search.search(start, stop, np.zeros(1, np.uint8), hits_max).hits]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("name", "prefix", "vectors"),
     [("md5", 51, "avx512"), ("sha1", 60, "avx2"), ("sha256", 116, "scalar"), ("sha512", 108, "avx512")],
@@ -76,6 +77,7 @@ def test_hmac_hashes_a_long_key(monkeypatch):
     check_compiled("return fold(hmac.new(b'k' * 63 + str(n).encode(), b'text', 'md5').digest())", 80)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "expressions",
     [
@@ -229,6 +231,7 @@ def test_a_loop_of_any_length_gets_lanes_only_beside_a_hash(test, has_lanes, com
     assert (compiled[-1] > 1) == has_lanes
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("modulus", ["n + 1", "-(n * n + 1)", "(n | 1) << 70", "2**255 - 19 - n % 3"])
 def test_powers_with_a_wide_modulus(modulus):
     check_compiled(f"return pow(n % 99 - 5, n >> n % 64, {modulus}) % (2**61 - 1) + 1", 2**62 + 12345, 500)

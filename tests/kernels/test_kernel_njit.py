@@ -43,6 +43,7 @@ def by_hashlib(message: bytes) -> tuple[bytes, ...]:
     )
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("function", [all_of, all_of.py_func], ids=["compiled", "called from Python"])
 def test_digests_are_those_of_hashlib(function: Any) -> None:
     for message in MESSAGES:
@@ -71,6 +72,7 @@ def compiled_batch(messages, digests):
 BATCHES = pytest.mark.parametrize("batch", [compiled_batch, sha256_batch], ids=["compiled", "Python"])
 
 
+@pytest.mark.sampled(2)
 @BATCHES
 def test_batches_of_any_shape_agree_with_hashlib(batch):
     rng = np.random.default_rng(1)
@@ -99,6 +101,7 @@ def test_batches_without_sha_instructions():
     )
 
 
+@pytest.mark.sampled(2)
 @BATCHES
 def test_batches_take_slices_and_refuse_unsuitable_arrays(batch):
     messages, digests = np.arange(40, dtype=np.uint8).reshape(4, 10), np.zeros((4, 32), np.uint8)

@@ -35,6 +35,7 @@ def compare(puzzle, variant, monkeypatch):
     assert found.samples == (tuple(sampled),)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [*range(4), *(pytest.param(n, marks=pytest.mark.nightly) for n in range(4, 40))]
@@ -52,6 +53,7 @@ def test_one_digest_is_found_across_word_sizes_and_byte_orders(chain, monkeypatc
     compare(DrawnPuzzle(first, tuple(then)).plant([NUMBERS[777]]), VECTORS[0], monkeypatch)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_each_variant_looks_up_a_list_after_a_hex_stage(variant, monkeypatch):
@@ -68,6 +70,7 @@ def test_loops_with_the_lanes_and_passes_of_avx512_on_any_cpu(then, planted, mon
     compare(DrawnPuzzle("sha1", then).plant(NUMBERS[-planted:]), "generic", monkeypatch)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(("algo", "prefix_bytes"), [("md5", 0), ("md5", 50), ("sha1", 3)])
 def test_a_mask_may_have_literals_anywhere_and_straddle_blocks(algo, prefix_bytes, monkeypatch):

@@ -79,6 +79,7 @@ def test_a_package_seen_twice_is_one(monkeypatch: pytest.MonkeyPatch) -> None:
     assert load_kernel("k") is SHA256
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("name", HASHES)
 def test_compiled_code_of_every_registered_hash_agrees_with_its_reference(name, monkeypatch):

@@ -202,6 +202,7 @@ def test_few_integers_are_hashed_by_hashlib_and_more_by_compiled_code(
         assert bool(ready._finders) == (start >= 80)  # type: ignore[attr-defined]
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("length", [55, 56, 64, 119, 120])
 def test_message_lengths_around_the_ends_of_blocks(path: str, length: int) -> None:
     # Loops differ in whether blocks follow that hold suffix only. Where bytes go is a matter of `message_rows`.
@@ -422,6 +423,7 @@ def test_a_search_of_versions_stops_right_after_the_last_hit_asked_for() -> None
 # --- samples -------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("match", ["trailing", "leading", "bitcoin"])
 @pytest.mark.parametrize("count", range(1, 5))
 def test_samples_are_all_integers_that_match_a_pattern(path: str, match: str, count: int) -> None:

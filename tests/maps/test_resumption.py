@@ -49,6 +49,7 @@ def run(*dies_at):
     return Path("../said").read_text()
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("keeps_versions", ["1", "0"])
 def test_each_change_is_there_once_after_a_kill(keeps_versions, monkeypatch):

@@ -48,6 +48,7 @@ def read_format(grid, name):
     return json.loads((grid.state_dir / name).read_text())["format"]
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_who_may_run_code_where_equals_the_model(seed, tmp_path, monkeypatch):

@@ -161,6 +161,7 @@ def test_a_file_crosses_256_kbit_in_both_directions(
     assert (tmp_path / "copy").read_bytes() == content
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("mistake", ["shorter list", "host name"])
 def test_founders_with_keys_compare_their_lists(machines: GridMachines, start: Start, mistake: str) -> None:
     hosts = {name: machines.add(name, GridRole.TRACKER) for name in "abc"}

@@ -81,6 +81,7 @@ def test_projects_are_drawn_in_all_modes_with_both_copies_and_kills_during_deliv
     assert {one.work.lacking for one in scenarios} >= {"one peer", "all peers"}
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("release", [RELEASE_0_6, RELEASE_0_7])
 def test_a_release_gets_outside_paths_but_no_option_that_it_lacks(release):

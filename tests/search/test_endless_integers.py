@@ -56,6 +56,7 @@ def assert_later_search_works(state_dir) -> None:
         assert len(grid.search(easy, range(100), until="all").result(ENOUGH_S)) == 10
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("is_blocked", [False, True])
 def test_cancel_ends_a_search_in_python(state_dir, caplog, released, is_blocked) -> None:
     unwound = threading.Event()
@@ -80,6 +81,7 @@ def test_cancel_ends_a_search_in_python(state_dir, caplog, released, is_blocked)
     assert_later_search_works(state_dir)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("timeout", [1, None])
 def test_a_search_ends_although_a_confirmation_does_not(state_dir, caplog, released, timeout) -> None:
     seen = set()

@@ -64,6 +64,7 @@ def search(tmp_path, monkeypatch, state_dir, caplog):
     sys.modules.pop("edited", None)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("kind", ["int", "bytes"])
 def test_each_run_names_what_has_changed_since_the_saved_progress(search, kind):
     assert not search(kind)

@@ -148,6 +148,7 @@ def test_a_false_hit_is_blamed_on_its_peer_for_this_search_only(search, peers, t
     assert {row["peer"] for row in answer.done["credit"]} == {liar, honest}
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("found", ["stop + 1, ()", "stop, ((stop, b'x'),)", "stop, (), ((1,),)"])
 def test_a_peer_whose_result_cannot_be_that_of_its_slice_gets_no_more(search, peers, found) -> None:
     (peers.home / "plugin.py").write_text(HEAD + PLUGIN.format(found=found))
@@ -157,6 +158,7 @@ def test_a_peer_whose_result_cannot_be_that_of_its_slice_gets_no_more(search, pe
     assert answer.err.count("returned an invalid result") == 1
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("verify", ["none", "quorum:2"])
 def test_an_exception_names_its_line_and_integer_and_bans_nobody(search, peers, verify) -> None:
     source = "import zlb\n@zlb.kernel\ndef divides(n: int) -> bool:\n    return 1 // (n - 123) > 5\n"
@@ -176,6 +178,7 @@ def write_kernel(peers: SeparatePeers, name: str, body: str) -> None:
     (peers.home / name).write_text(head + textwrap.indent(lines, "    "))
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("fault", ["raise MemoryError", "import a_missing_module", "sys.exit()"])
 def test_a_peer_on_which_the_kernel_fails_is_named_once_and_the_other_goes_on(search, peers, fault) -> None:
     write_kernel(peers, "odd.py", f"if host == 'peer-0':\n    {fault}")

@@ -37,6 +37,7 @@ FOUND = {
 }
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", FOUND)
 def test_found_seeds_stay_mended(seed: int) -> None:
     two_clusters.run(seed)

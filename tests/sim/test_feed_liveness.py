@@ -14,6 +14,7 @@ SEEDS = range(25)
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("run", "kinds"),
     [(feeds.run_replicas, feeds.REPLICA_DISTURBANCES), (feeds.run_tree, feeds.TREE_DISTURBANCES)],

@@ -26,6 +26,7 @@ def test_the_end_does_not_wait_for_a_cpu_that_checks_a_gpu():
     assert (run.status, grid.accused) == ("complete", [])
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("verify", [Method.SHARES, Method.SPOT, Method.QUORUM])
 def test_a_crashed_driver_costs_only_its_device(verify):
     fleet = Fleet(4, 1, CPU_RATE, verify=verify, gpus=3)

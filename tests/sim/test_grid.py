@@ -52,6 +52,7 @@ def test_a_seed_that_found_something(seed: int) -> None:
     grid.run(seed, lent_fully=True)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", FOUND_MIXED)
 def test_a_seed_that_found_something_in_the_mix_of_faults(seed: int) -> None:
     grid.run(seed, faults=FAULT_MIX, lent_fully=True)
@@ -82,6 +83,7 @@ def test_half_of_all_grids_are_full_and_the_others_chains_stars_or_drawn() -> No
     assert grid.draw_known_nodes(3, 5, Topology.STAR).peers == ((), (0,), (0,), (2,), (1,))
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("topology", Topology)
 @pytest.mark.parametrize(
     "seeds", [(100, 101, 103, 104, 105), pytest.param((102,), marks=pytest.mark.nightly)]
@@ -103,6 +105,7 @@ def test_no_lease_is_revoked_in_favour_of_a_resting_peer() -> None:
     assert grid.run(382, checked=True).checking.verify is Method.QUORUM
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", [100, 146, 286])
 def test_an_honest_peer_that_rests_forgets_or_starts_anew_is_not_sent_away(seed: int) -> None:
     assert grid.run(seed, checked=True, lent_fully=True).checking.verify is Method.SPOT

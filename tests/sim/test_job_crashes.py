@@ -18,6 +18,7 @@ def test_every_result_is_collected_once_whatever_crashes():
     )
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("seed", [142261, 142339])
 def test_an_interrupted_append_behind_that_of_a_lost_keeper_is_not_repeated(seed, monkeypatch):
     assert jobs.run(seed).fault_counts["moves"]

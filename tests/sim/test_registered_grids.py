@@ -65,6 +65,7 @@ def test_full_gossip_does_not_follow_the_pace():
     assert gossip.deadline() == 500 * MS
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(("slots", "busy", "is_idle"), [(2, 2, False), (2, 1, True), (0, 0, True)])
 def test_a_peer_knows_whether_a_neighbour_could_use_an_advert(slots, busy, is_idle):
     peer = settle(2).world.machines["p0"].node

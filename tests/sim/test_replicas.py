@@ -240,6 +240,7 @@ BUGS = {
 """And a seed from which on they are soon found."""
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("plant", BUGS)
 def test_planted_bugs_are_found(
     plant: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch

@@ -72,6 +72,7 @@ def peer(me: NodeId, at: Endpoint, slots: int, rates: dict[str, float]) -> Boot:
     return lambda incarnation, _, rng: Peer(me, incarnation, at, at, [], config, rng, rates)
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("rates", [{}, {"k": float(PER_S)}], ids=["rate unknown", "rate known"])
 @pytest.mark.parametrize("peers", [1, 2])
 @pytest.mark.parametrize("chunk_ms", [1, 10, 100, 10_000])

@@ -149,12 +149,14 @@ BUGS = {
 """Each bug with the scenario whose faults are aimed at it."""
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("isolates", [False, True])
 def test_correct_nodes_survive_a_takeover(isolates: bool) -> None:
     assert max(tracker.run_takeover(seed, isolates).epochs for seed in range(3)) > 1
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("plant", BUGS)
 def test_planted_bugs_are_found(plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)

@@ -121,6 +121,7 @@ def test_a_cheat_that_is_told_apart_comes_back_under_a_new_name() -> None:
     assert room.accused == [NodeId("p4"), NodeId("p4a")]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(("peers", "longer"), [(1, 1), (100, 1), (250, 2.5), (1000, 10)])
 def test_periods_are_production_s_times_n_over_100(peers: int, longer: float) -> None:
     peer, submitter = scale_configuration(Fleet(peers))

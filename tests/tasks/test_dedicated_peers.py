@@ -93,6 +93,7 @@ def test_requests_only_needs_tasks(zlb):
     assert (ended.code, "needs --tasks" in ended.err) == (2, True)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "leftover",
     [

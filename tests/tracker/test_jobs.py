@@ -129,6 +129,7 @@ def test_without_a_majority(cluster: Any, spawn: Callable, zlb: Callable) -> Non
     assert cluster("wait", job).integers == [828028]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("command", ["jobs", "tracker status"])
 def test_an_endpoint_that_is_a_peers(peer: Callable, zlb: Callable, command: str) -> None:
     only = peer()

@@ -313,6 +313,7 @@ def test_two_tabs_and_a_peer_find_hashlibs_hits_while_one_tab_closes(spawn, peer
     server.wait_for("credit", name=stayer)
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("lie", "verdict"),
     [
@@ -405,6 +406,7 @@ def test_replacing_the_link_dismisses_its_volunteers(server, visit):
     expect(page.locator("#status")).to_have_text("Not running")
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.skipif(not AXE.exists(), reason="axe-core is missing: npm install --prefix .ci/js")
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 360)])
 def test_no_serious_accessibility_findings_and_no_overflow(server, visit, scheme, width):

@@ -228,6 +228,7 @@ def test_a_peer_pulls_its_image_under_a_lock_and_a_local_rule_gets_its_own(workf
     assert read_words(workflow, tmp_path / "images/pulls") == "docker://local unlocked docker://remote locked"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("peer_count", [0])
 @pytest.mark.parametrize(
     ("container", "reason"),

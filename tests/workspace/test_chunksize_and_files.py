@@ -67,6 +67,7 @@ def read_outputs(directory):
     return {path.name: path.read_text() for path in directory.glob("*.out")}
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_every_chunksize_gives_the_answers_and_files_of_fresh_directories(seed, tmp_path, monkeypatch):

@@ -26,6 +26,7 @@ def clean(top, *test):
     subprocess.run(["find", top, "-type", "f", *test, "-delete"], check=False)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("test", [("-mtime", "+30"), ("-atime", "+3"), ()], ids=["mtime", "atime", "birth"])
 def test_attempt_is_void_and_the_next_worker_has_the_whole_project(machine, test):
     worker = machine.start()

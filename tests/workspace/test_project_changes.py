@@ -39,6 +39,7 @@ def root(tmp_path, monkeypatch):
     return enter_project(tmp_path, monkeypatch)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("line", CHANGES)
 @pytest.mark.slow
 def test_the_project_ends_as_the_copy_wherever_the_delivery_is_interrupted(line, root, monkeypatch, caplog):

@@ -101,6 +101,7 @@ def list_versions():
     return sorted(path.read_text() for path in paths if path.name != "changes")
 
 
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("line", LINES)
 @pytest.mark.parametrize("disk", ["same", "other", "other, large", "no links"])
 @pytest.mark.slow

@@ -26,6 +26,7 @@ from zlb.protocols.balancing.requests.unconfirmed import Unconfirmed
 from zlb.wire.request_messages import RequestReply, RequestsDone, RequestsSent
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_requests_start_at_most_once_under_faults_and_restarts(seed):

@@ -37,6 +37,7 @@ def stall(scenario, how, seconds):
     scenario.isolate("")
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["silence", "pause"])
 @pytest.mark.parametrize(

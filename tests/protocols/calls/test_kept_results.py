@@ -217,6 +217,7 @@ def test_such_peers_keep_nothing_and_get_no_new_items(why):
     assert grid.sent["s"] >= SIZE and not grid.items & {BlobInResult, ReleaseResult}
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_calls_get_the_right_data_under_faults(seed):

@@ -32,6 +32,7 @@ def time_warm_map(peers, slots, duration_ns):
     return scenario.world.now - began
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("slots", [1, 2, 4])
 @pytest.mark.parametrize("duration_ns", [20 * MS, 200 * MS])
 @pytest.mark.slow

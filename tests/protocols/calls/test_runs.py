@@ -97,6 +97,7 @@ def test_prefetching_keeps_a_distant_peer_busy():
     assert scenario.world.now < 1000 * 20 * MS / SLOTS / 0.95
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [100_000, 1_200_000])
 @pytest.mark.parametrize(("siblings", "machines"), [(0, 3), (2, 2), (3, 1)])

@@ -100,6 +100,7 @@ with zlb.Pool(where=sys.argv[1], project=zlb.Project(include=["../raw", "../shel
 """
 
 
+@pytest.mark.sampled(2)
 @both_copies
 def test_calls_import_from_a_part_and_append_to_it(disk, peers, monkeypatch, overlay):
     monkeypatch.setenv("ZLB_OVERLAY", overlay)
@@ -111,6 +112,7 @@ def test_calls_import_from_a_part_and_append_to_it(disk, peers, monkeypatch, ove
     assert {"a.str", "a.PosixPath"} < set(os.listdir("../raw"))
 
 
+@pytest.mark.sampled(2)
 @both_copies
 def test_the_home_leads_into_the_project_itself(peers, monkeypatch, overlay):
     monkeypatch.setenv("ZLB_OVERLAY", overlay)

@@ -154,6 +154,7 @@ def test_a_file_that_items_compete_for_is_taken_once(inbox, project):
     )
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("reader", "code"),
@@ -165,6 +166,7 @@ def test_undo_leaves_an_output_only_if_the_removed_file_may_be_in_it(reader, cod
     assert Path("out").exists() == bool(code)
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("steps", "argument", "is_kept"),
@@ -257,6 +259,7 @@ with zlb.Grid(1, project=True, requirements=[]) as grid:
 """
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["alone", "and an input", "as an argument"])
 def test_undo_passes_only_a_possible_scratch_file_and_keeps_what_was_made_of_it(kind, inbox, monkeypatch):

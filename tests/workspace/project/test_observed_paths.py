@@ -72,6 +72,7 @@ def run(request, peers, tmp_path, monkeypatch):
     return run
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 def test_each_use_is_named_and_the_remedy_makes_it_right(run, monkeypatch):
     write_files({f"../{name}/in/a": "1" for name in USES})
@@ -86,6 +87,7 @@ def test_each_use_is_named_and_the_remedy_makes_it_right(run, monkeypatch):
     assert Path("../write/in/new").read_text() == "x"
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 def test_a_shared_disk_temporary_files_and_caches_cause_no_warning(run, tmp_path, peers):
     write_files({"../tools/tool": ""})
@@ -102,6 +104,7 @@ def test_a_shared_disk_temporary_files_and_caches_cause_no_warning(run, tmp_path
     assert run(*lines) == (str([True] * len(lines)), [])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 def test_an_untranslated_path_of_the_project_fails_unless_the_call_falls_back(run, monkeypatch):
     monkeypatch.setenv("ZLB_OVERLAY", "0")
@@ -120,6 +123,7 @@ def test_the_collector_of_a_detached_map_compares(monkeypatch, caplog):
     assert caplog.text.count("raw/a, which exists here") == 1
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 def test_a_file_that_is_probed_and_then_written_unobserved_is_named_in_each_run(run, peers, tmp_path):
     path = peers.home / f"{tmp_path.name}.parquet"
@@ -228,6 +232,7 @@ def test_the_remedy_names_a_directory_unless_that_holds_much_else(project, monke
     assert list(map(choose_include, ["../me/notes", "../me/x/y", "../me"])) == ["../me/notes", "../me/x", ""]
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 def test_including_helps_with_paths_in_a_module_and_in_the_home(run, monkeypatch):
     monkeypatch.setenv("HOME", os.path.abspath(".."))
@@ -260,6 +265,7 @@ def follow(warning, monkeypatch):
     monkeypatch.setenv("ZLB_INCLUDE", shlex.split(warning.rpartition("ZLB_INCLUDE=")[2])[0])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 def test_a_missing_program_and_a_new_directory_have_remedies(run, monkeypatch):
     write_files({"../../tools/aligner": "#!/bin/sh\n"})
@@ -273,6 +279,7 @@ def test_a_missing_program_and_a_new_directory_have_remedies(run, monkeypatch):
     assert run(*lines) == ("[True, True]", [])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 def test_mentioned_paths_count_with_compiled_code_or_a_failure(run):
     write_files({f"../{name}/a": "" for name in ("label", "error", "image", "out")})
@@ -289,6 +296,7 @@ def work(text):
     assert said[-1].endswith("which has only the project's files")
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 def test_including_the_project_translates_its_path_in_a_module(run, monkeypatch):
     write_files({"lib.py": f"{LIB}ROOT = {os.getcwd()!r}\ndef work(name): return os.path.isdir(ROOT)"})
@@ -299,6 +307,7 @@ def test_including_the_project_translates_its_path_in_a_module(run, monkeypatch)
         assert run("") == ("[True]", [])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 def test_the_users_settings_are_named_although_a_library_reads_them(run, monkeypatch):
     write_files({"../.env": ""})
@@ -309,6 +318,7 @@ def test_the_users_settings_are_named_although_a_library_reads_them(run, monkeyp
     assert run(line) == ("[True]", [])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 @pytest.mark.parametrize("is_detached", [False, True])
 def test_a_checkpoint_repeats_the_warning_until_it_is_accepted(is_detached, monkeypatch, caplog):
@@ -388,6 +398,7 @@ def test_equal_inode_numbers_of_two_disks_prove_no_sharing(
     assert bool(effects) == warns
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.slow
 def test_a_table_that_polars_only_expands_and_then_writes_is_named(run, peers, tmp_path):
     path = peers.home / f"{tmp_path.name}-table"

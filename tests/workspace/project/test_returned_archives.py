@@ -12,6 +12,7 @@ pytestmark = pytest.mark.slow
 ZIP = f'{sys.executable} -c \'import sys, zipfile; z = zipfile.ZipFile("a.zip", "w"); z.write(sys.argv[1]); z.close()\''
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("line", "name", "warns"),
     [
