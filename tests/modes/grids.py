@@ -91,6 +91,8 @@ class Server:
         self.process: Process | None = None
         self.is_supervised = False
         """Whether it is restarted when it dies."""
+        self.release = ""
+        """The one that it runs, if not that of its grid."""
 
     def start(self, command: str = "peer", sign: str = "listening", **variables: str) -> None:
         """Return when it has printed `sign`."""
@@ -99,7 +101,7 @@ class Server:
         home = self.machine.home
         words = [*self.machine.prefix, "zlb", *command.split(), *self.options]
         terminal = Terminal(home, {"PYTHONHASHSEED": "0", **variables})
-        self.process = self.lab.start(words, terminal, home=home)
+        self.process = self.lab.start(words, terminal, home=home, release=self.release)
         self.lab.note("sleep 5")
         self.await_sign(sign)
 

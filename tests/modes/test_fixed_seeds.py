@@ -33,8 +33,8 @@ SEEDS = {
     "Ray": ("engines --mode ray", 1, 2, 3, 4, 10),
     "files": ("files", 0, 1, 3, 5, 6, 17),
     "more files": ("files", *range(20, 80)),
-    "whole searches": ("kernels --having=whole", 4, 10),
-    "more whole searches": ("kernels --having=whole", 0, 2, 3, 6, 7, 8, 9),
+    "whole searches": ("kernels --having=whole", 4, 12),
+    "more whole searches": ("kernels --having=whole", 0, 2, 3, 6, 7, 8, 9, 10, 9007),
     "job commands": ("jobs", 2),
     "library examples": ("examples", 1, 2),
 }

@@ -64,6 +64,7 @@ def fold(data):
 def roll(sides):
     return random.randint(1, sides)
 """
+TEXT_PARAMETERS = ", prefix: str = 'ab', salt: bytes = b'\\x00\\xfe'"
 HASHES = ("md5", "md5", "md5", "sha1", "sha256", "sha256", "sha512")
 LITERALS = (
     "",
@@ -472,5 +473,5 @@ class Texts:
 
 
 def format_kernel(lines: list[str]) -> str:
-    signature = "n: int, key: int = 7, prefix: str = 'ab', salt: bytes = b'\\x00\\xfe'"
+    signature = f"n: int, key: int = 7{TEXT_PARAMETERS}"
     return f"{HEAD}\n\n@zlb.kernel\ndef puzzle({signature}):\n{indent(chr(10).join(lines), '    ')}\n"

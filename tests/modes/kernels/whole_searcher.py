@@ -10,6 +10,7 @@ from dataclasses import replace
 
 import psutil
 
+from tests.compat.releases import PREVIOUS
 from tests.modes.engines.clusters import CLUSTERS
 from tests.modes.grids import Machine, Server, Shape, join_grid, make_desk
 from tests.modes.installation import Unavailable
@@ -46,7 +47,7 @@ class WholeSearcher:
             differences = [Difference("progress", "an end", str(error), said=str(error))]
         remark = ", ".join(filter(None, (f"whole searches: {search.place}", search.fault)))
         verdict = Verdict(differences, script=lab.make_script(), remark=remark)
-        lab.end(is_tidy=not differences)
+        lab.end(is_tidy=not differences and search.fault != "old peer")
         if differences:
             self.stop()
         return verdict
@@ -60,6 +61,9 @@ class WholeSearcher:
         if search.place != "volunteers":
             self.stop()
             lab.begin(PEER_KINDS[search.place], Shape(peers=2))
+            if search.fault == "old peer":
+                lab.peers[-1].release = PREVIOUS
+                lab.peers[-1].start()
         elif not self._open_grid:
             self._start_open_grid()
         else:

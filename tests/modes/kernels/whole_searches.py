@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from tests.modes.choices import choice, draw_changes, flag, list_changes, list_resets
 from tests.modes.kernels.programs import DrawnKernel, draw_kernel
+from tests.modes.kernels.texts import TEXT_PARAMETERS
 
 WHOLE = "whole"
 WHOLE_PERIOD = 50
@@ -23,6 +24,12 @@ ENDLESS = 777_000_000_300
 ENDLESS_SPAN = ENDLESS - 300, ENDLESS + 3
 """It is searched first. The searches that follow it must not notice."""
 ENDLESS_TIMEOUT_S = 3
+LONG_SPAN = 10**9, 10**9 + 20_000_000
+"""Python needs many times as long for these as compiling does. None is a hit."""
+LONG_LINES = f"""\
+    if n < {LONG_SPAN[1]}:
+        return hashlib.md5(str(n).encode()).digest()[:9] == bytes(9)
+"""
 ON_ODD_MACHINE = f'if __import__("socket").gethostname() == "{ODD_MACHINE}":'
 NEVER_ENDS = f"""\
     if {ENDLESS_SPAN[0]} <= n < {ENDLESS_SPAN[1]}:
@@ -82,14 +89,16 @@ class WholeSearch:
     )
     client: str = choice("command", "script", "module", rate=0.6)
     until: str = choice("all", "lowest", "first", rate=0.25)
-    fault: str = choice("", "peer killed", "resumed", *FAULTY_LINES, rate=0.8)
+    fault: str = choice("", "peer killed", "resumed", "old peer", "old peer", *FAULTY_LINES, rate=0.8)
     is_verified: bool = flag(0.25)
     keeps_failures: bool = flag(0.15)
     """Whether the integers at which the kernel raises are searched too."""
+    is_long: bool = flag(0.5)
+    """Whether `LONG_SPAN` comes first. A short search with text would end before it is compiled."""
 
     @property
     def servers(self) -> tuple:
-        return self.place, self.fault == "peer killed"
+        return self.place, self.fault in ("peer killed", "old peer")
 
     @property
     def verify(self) -> str | None:
@@ -103,6 +112,12 @@ class WholeSearch:
 
     def is_valid(self) -> bool:
         if self.fault in ("machine raises", "slow start") and (self.place != "peers" or self.is_verified):
+            return False
+        if self.fault == "old peer" and self.place != "peers":
+            return False
+        if self.is_long and (
+            self.fault in FAULTY_LINES or self.keeps_failures or TEXT_PARAMETERS not in self._drawn.source
+        ):
             return False
         if self.is_endless and self.place in ("dask", "ray"):  # their workers' threads cannot be ended
             return False
@@ -127,8 +142,20 @@ class WholeSearch:
         return cls(fields.pop(WHOLE), **fields)
 
     @cached_property
-    def kernel(self) -> DrawnKernel:
+    def _drawn(self) -> DrawnKernel:
         return draw_kernel(self.seed)
+
+    @cached_property
+    def kernel(self) -> DrawnKernel:
+        """JSON has no bytes, and 0.12.0 has no text as parameters."""
+        source, spans = self._drawn.source, self._drawn.spans
+        params = {name: value for name, value in self._drawn.params.items() if name != "salt"}
+        if self.fault == "old peer":
+            source = source.replace(TEXT_PARAMETERS, "") + "\n\nprefix, salt = 'ab', b'.'\n"
+            params.pop("prefix", None)
+        if self.is_long:
+            source, spans = _prepend(source, LONG_LINES), [(LONG_SPAN[1], LONG_SPAN[1] + 70)]
+        return replace(self._drawn, source=source, params=params, spans=spans)
 
     @cached_property
     def expected(self) -> Expected:
@@ -141,6 +168,9 @@ class WholeSearch:
             return replace(self, keeps_failures=True).expected
         numbers = [n for span in spans for n in range(*span)]
         hits = {n: digests[n] for n in numbers if digests[n]}
+        if self.is_long:
+            joins = spans[0][0] == LONG_SPAN[1]
+            spans = [(LONG_SPAN[0], spans[0][1]), *spans[1:]] if joins else [LONG_SPAN, *spans]
         return Expected(spans, hits, {n for n in numbers if digests[n] is None})
 
     def _call_plainly(self) -> dict[int, str | None]:
@@ -153,8 +183,7 @@ class WholeSearch:
 
     @property
     def files(self) -> dict[str, str]:
-        lines = FAULTY_LINES.get(self.fault, "")
-        source = re.sub(r"def puzzle\(.*\n", lambda head: head[0] + lines, self.kernel.source)
+        source = _prepend(self.kernel.source, FAULTY_LINES.get(self.fault, ""))
         if self.client == "script":
             return {"main.py": source + PROGRAM}
         return {"puzzle.py": source, "main.py": f"from puzzle import puzzle\n{PROGRAM}"}
@@ -191,6 +220,10 @@ def draw_whole_search(seed: int, without: Sequence[str] = ()) -> WholeSearch:
         if changed.is_valid():
             search = changed
     return search
+
+
+def _prepend(source: str, lines: str) -> str:
+    return re.sub(r"def puzzle\(.*\n", lambda head: head[0] + lines, source)
 
 
 def _find_digest(function: Callable[[int], object], n: int) -> str | None:
