@@ -239,3 +239,63 @@ def test_each_commit_has_its_own_rotation(tmp_path):
     before = read_rotation(tmp_path)
     subprocess.run([*git, "commit", "--quiet", "--allow-empty", "--message=first"], check=True)
     assert before != read_rotation(tmp_path) == read_rotation(tmp_path)
+
+
+FRESH_SUITE = {
+    "pytest.ini": "[pytest]\ntimeout = 250\n",
+    "tests/a/test_first.py": """
+import json, pathlib, subprocess
+def test_leaves_traces():
+    json.trace = True
+    pathlib.Path("stray").write_text(str(subprocess.Popen(["sleep", "600"], start_new_session=True).pid))
+def test_deselected(): assert False
+""",
+    "tests/a/test_second.py": """
+import json, os, pathlib
+def test_sees_none():
+    assert not hasattr(json, "trace") and not os.path.exists("/proc/" + pathlib.Path("stray").read_text())
+def test_fails(): assert "said aloud" == ""
+def test_crashes(): os._exit(7)
+""",
+    "tests/a/test_unreadable.py": "1 / 0\n",
+    "tests/sim/test_computing.py": """
+import os, pytest, time
+@pytest.mark.timeout(3)
+def test_waits_for_the_cpu():
+    time.sleep(3.5)
+    assert os.nice(0) == 19
+@pytest.mark.timeout(0.5)
+def test_computes_for_ever():
+    while True: pass
+""",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1800)  # its computing file gets only the CPU time that other tests leave
+def test_each_file_gets_a_fresh_interpreter_and_all_failures_are_reported(root, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", str(root))
+    write_files(FRESH_SUITE)
+    plugins = "-p", "tests.support.scopes", "-p", "tests.support.fresh_interpreters"
+    command = [
+        sys.executable,
+        "-Pm",
+        "pytest",
+        *plugins,
+        "-q",
+        "--fresh=1",
+        "--durations=9",
+        "-k",
+        "not deselected",
+    ]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert ended.returncode == 1 and "3 failed, 3 passed, 1 deselected, 1 error" in ended.stdout, ended
+    for text in (
+        "said aloud",
+        "ended with status 7",
+        "ZeroDivisionError",
+        "0.5 s of CPU time",
+        " s  tests/sim\n",
+    ):
+        assert text in ended.stdout
