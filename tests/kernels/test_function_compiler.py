@@ -353,7 +353,7 @@ def test_a_queue_moves_its_items():
         queue, total = [(1, 2**70), (2, 3)], 0
         for step in range(n):
             queue.append((step, n))
-            total = total * 3 + queue.pop(0 if step % 3 else step % -2)[0]
+            total = total * 3 + queue.pop(0 if step % 3 else step % 2 - 2)[0]
         return (total + sum(a * b for a, b in queue)) % 1009 + 1
     """
     check_compiled(body, 20)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from zlb.kernels.functions.compiler.code import Block
 
 CASTS = ("zext", "sext", "trunc", "bitcast", "sitofp", "uitofp", "fptosi")
-TYPED = re.compile(r"\b(i\d+|double|ptr) (?!to\b)([%\w-]+)")
+TYPED = re.compile(r"\b(i\d+|double|ptr) (?!to\b)([%\w.-]+)")
 CALL = re.compile(r"(void|\w+|\{.*?\}) ([@%][\w.]+)\((.*)\)")
 Function = dict[str, list["Instruction"]]
 """The basic blocks by their labels, beginning with the entry."""

@@ -164,13 +164,15 @@ class Lanes:
             )
 
     def _pass_on(self, phi: Instruction, target: str, mask: str) -> None:
-        """Only a jump that may follow another to the same block must keep the other lanes."""
+        """Only a jump that may follow another to the same block must keep the other lanes.
+
+        No jump to a phi leaves a loop, since each way out of one begins with a block of its own.
+        """
         writer, slot = self._writer, f"{phi.name}.in"
         operand = phi.operands[phi.labels.index(self._label)]
-        is_first = slot not in writer.slots and not self._graph.list_left(self._label, target)
         if phi.name in self._uniform:
             writer.store(slot, phi.kind, operand.token)
-        elif is_first or target in self._graph.loops:
+        elif slot not in writer.slots or target in self._graph.loops:
             writer.store(slot, writer.widen(phi.kind), self._read(operand))
         else:
             writer.blend(slot, phi.kind, self._read(operand), mask)

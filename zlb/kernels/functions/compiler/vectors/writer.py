@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
-from zlb.kernels.functions.compiler.vectors.instructions import Instruction
+from zlb.kernels.functions.compiler.vectors.instructions import Instruction, Operand
 
 SCALAR_TYPE = re.compile(r"\b(i\d+|double|ptr)\b")
 MANGLED = {"ptr": "p0", "double": "f64"}
@@ -113,60 +113,67 @@ class VectorWriter:
     def run_each(self, one: Instruction, vectors: Sequence[str], mask: str) -> str:
         """Like `run_all`, in a loop over the active lanes. Operands and results pass through arrays on the stack."""
         label, bits = f"each{len(self._lines)}", f"i{self.lanes}"
-        fields = [] if one.kind == "void" else SCALAR_TYPE.findall(one.kind)
-        arrays = [f"%{label}.{at}" for at in range(len(vectors) + len(fields))]
-        for operand, vector, array in zip(one.operands, vectors, arrays, strict=False):
-            if operand.kind != "i1":  # the flag of `memcpy`
-                self.store(array, self.widen(operand.kind), vector)
+        operands = {f"%{label}.in{at}": operand for at, operand in enumerate(one.operands)}
+        results = {f"%{label}.out{at}": kind for at, kind in enumerate(SCALAR_TYPE.findall(one.kind))}
+        for (array, (kind, _)), vector in zip(operands.items(), vectors, strict=True):
+            self.store(
+                array,
+                self.widen(_addressable(kind)),
+                self._convert(vector, kind, _addressable(kind), self.widen),
+            )
         self.store(f"%{label}.left", bits, self.pack(mask))
         self.begin(label)
         left = self.load(f"%{label}.left", bits)
-        self.do(f"br i1 {self.emit(f'icmp eq {bits} {left}, 0')}, label %{label}.end, label %{label}.body")
+        is_done = self.emit(f"icmp eq {bits} {left}, 0")
+        self.do(f"br i1 {is_done}, label %{label}.end, label %{label}.body")
         self.do(f"{label}.body:")
-        lane = self.emit(
-            f"zext {bits} {self.emit(f'call {bits} @llvm.cttz.{bits}({bits} {left}, i1 true)')} to i64"
-        )
-        scalars = []
-        for (kind, token), array in zip(one.operands, arrays, strict=False):
-            is_literal = not token.startswith("%")
-            scalars.append(
-                token if is_literal else self.emit(f"load {kind}, ptr {self._locate(array, kind, lane)}")
-            )
-        results = dict(zip(arrays[len(vectors) :], fields, strict=True))
-        self._store_fields(one, one.spell(scalars), results, lane)
-        self.store(
-            f"%{label}.left", bits, self.emit(f"and {bits} {left}, {self.emit(f'sub {bits} {left}, 1')}")
-        )
+        lane = self.emit(f"call {bits} @llvm.cttz.{bits}({bits} {left}, i1 true)")
+        self._run_one(one, operands, results, self.emit(f"zext {bits} {lane} to i64"))
+        below = self.emit(f"sub {bits} {left}, 1")
+        self.store(f"%{label}.left", bits, self.emit(f"and {bits} {left}, {below}"))
         self.do(f"br label %{label}, !llvm.loop {self.ROLLED}")
         self.do(f"{label}.end:")
-        return self._load_fields(one, results)
+        return self._load_results(one, results)
 
-    def _store_fields(self, one: Instruction, scalar: str, results: dict[str, str], lane: str) -> None:
-        """A vector of `i1` has no addresses, so it is stored as bytes."""
+    def _run_one(
+        self, one: Instruction, operands: dict[str, Operand], results: dict[str, str], lane: str
+    ) -> None:
+        """The operands and the results' types are given by their arrays."""
+        scalars = []
+        for array, (kind, token) in operands.items():
+            if token.startswith("%"):
+                stored = self.emit(f"load {_addressable(kind)}, ptr {self._locate(array, kind, lane)}")
+                token = self._convert(stored, _addressable(kind), kind)
+            scalars.append(token)
         if not results:
-            self.do(scalar)
+            self.do(one.spell(scalars))
             return
-        whole = self.emit(scalar)
+        whole = self.emit(one.spell(scalars))
         for at, (array, kind) in enumerate(results.items()):
             field = self.emit(f"extractvalue {one.kind} {whole}, {at}") if len(results) > 1 else whole
-            if kind == "i1":
-                field, kind = self.emit(f"zext i1 {field} to i8"), "i8"
-            self.do(f"store {kind} {field}, ptr {self._locate(array, kind, lane)}")
+            stored = self._convert(field, kind, _addressable(kind))
+            self.do(f"store {_addressable(kind)} {stored}, ptr {self._locate(array, kind, lane)}")
 
-    def _load_fields(self, one: Instruction, results: dict[str, str]) -> str:
+    def _load_results(self, one: Instruction, results: dict[str, str]) -> str:
         whole, last = "poison", ""
         for at, (array, kind) in enumerate(results.items()):
-            vector = self.load(array, self.widen("i8" if kind == "i1" else kind))
-            if kind == "i1":
-                vector = self.emit(f"trunc {self.widen('i8')} {vector} to {self.mask}")
+            vector = self._convert(
+                self.load(array, self.widen(_addressable(kind))), _addressable(kind), kind, self.widen
+            )
             if len(results) == 1:
                 return f"freeze {self.widen(kind)} {vector}"
             last = f"insertvalue {self.widen(one.kind)} {whole}, {self.widen(kind)} {vector}, {at}"
             whole = self.emit(last)
         return last
 
+    def _convert(self, token: str, kind: str, wanted: str, retype: Callable[[str], str] = str) -> str:
+        """Convert between a type and its `_addressable`."""
+        if kind == wanted:
+            return token
+        return self.emit(f"{'zext' if kind == 'i1' else 'trunc'} {retype(kind)} {token} to {retype(wanted)}")
+
     def _locate(self, array: str, kind: str, lane: str) -> str:
-        return self.emit(f"getelementptr {kind}, ptr {array}, i64 {lane}")
+        return self.emit(f"getelementptr {_addressable(kind)}, ptr {array}, i64 {lane}")
 
     def _divide(self, opcode: str, dividend: str, divisor: int) -> str:
         """Multiply by the reciprocal (Granlund and Montgomery), in halves. LLVM would divide lane by lane."""
@@ -190,3 +197,8 @@ class VectorWriter:
 
     def _mangle(self, stem: str, *kinds: str) -> str:
         return stem + "".join(f".v{self.lanes}{MANGLED.get(kind, kind)}" for kind in kinds)
+
+
+def _addressable(kind: str) -> str:
+    """Return the type as which a lane lies in memory. The bits of a mask have no addresses."""
+    return "i8" if kind == "i1" else kind
