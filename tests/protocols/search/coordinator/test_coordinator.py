@@ -439,6 +439,16 @@ def test_a_subjob_that_fails_on_three_peers_fails_the_job_and_is_named() -> None
     assert (end.status, end.detail) == ("failed", "broken (integers 1 to 11: 3 of 4 peers failed on it)")
 
 
+def test_a_stuck_job_gives_the_reason_for_the_integers_that_it_names() -> None:
+    core = coordinator()
+    core.on_neighbour(0, A)
+    for number, why in enumerate(("at 3", "at 13"), start=1):
+        (held,) = lease(core, A, sequence=number)
+        core.on_lease_report(1, A, report(failed(held[0], why), sequence=number + 10))
+    core.supervisor.expire_leases(2)
+    assert core.supervisor.job_failure == "at 3 (integers 1 to 11: 1 of 1 peers failed on it)"
+
+
 def test_a_worker_that_fails_three_times_in_a_row_gets_no_more() -> None:
     core = coordinator()
     core.on_neighbour(0, A)

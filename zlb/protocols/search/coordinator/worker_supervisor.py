@@ -16,6 +16,7 @@ the acknowledgement of any report that names that subworker.
 from __future__ import annotations
 
 import random
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from zlb.core.config import CoordinatorConfig, Method
@@ -56,6 +57,8 @@ from zlb.wire.puzzle_support import is_extended_job
 FAILURES_MAX = 3
 """The job fails after this many workers have failed on the same integers. A worker is banned after this many successive
 failures."""
+FAILURES_KEPT = 64
+"""The reasons of this many failed leases are kept for the message of a job that is stuck."""
 REPORTS = 3
 """A healthy worker reports this many times within `silence_ns`."""
 
@@ -122,7 +125,8 @@ class WorkerSupervisor(LeaseServer):
         """The worker that was accused last, and why."""
         self._announced = set(announced)
         """Announced hits whose integers are searched again."""
-        self._last_failure = "failed"
+        self._failures: deque[tuple[Span, str]] = deque([((0, 0), "failed")], FAILURES_KEPT)
+        """The latest reasons, each with its lease. A kernel may fail at several integers."""
         self._oracle = oracle
 
     def deadline(self) -> int:
@@ -505,7 +509,7 @@ class WorkerSupervisor(LeaseServer):
         span = next(iter(lease.remaining), lease.span)
         needed = bool(lease.remaining) and not lease.recheck
         left = [node for node in self.find_eligible() if self.ledger.may_search(node, lease)]
-        self._last_failure = why
+        self._failures.append((lease.span, why))
         self._release(lease)
         workers = self.ledger.suspect(lease)
         where = f"integers {span[0]} to {span[1]}"
@@ -527,7 +531,9 @@ class WorkerSupervisor(LeaseServer):
         stuck = self.ledger.find_stuck(eligible) if eligible else None
         if stuck is not None:
             who = f"integers {stuck[0]} to {stuck[1]}: {len(eligible)} of {len(eligible)} peers failed on it"
-            self.job_failure = self.job_failure or f"{self._last_failure} ({who})"
+            own = [why for span, why in self._failures if span[0] < stuck[1] and stuck[0] < span[1]]
+            why = own[-1] if own else self._failures[-1][1]
+            self.job_failure = self.job_failure or f"{why} ({who})"
 
     # -- workers that cheat
 
