@@ -62,6 +62,14 @@ def test_a_name_chooses_among_kernels(search) -> None:
     assert search(TWO, name=":two").integers == [8]
 
 
+@pytest.mark.parametrize("kind", ["str", "bytes"])
+def test_digits_are_text_for_a_parameter_of_text(search, kind) -> None:
+    source = (
+        f"import zlb\n@zlb.kernel\ndef f(n: int, salt: {kind}, by: int):\n    return n == len(salt) * by\n"
+    )
+    assert search(source, "--param=salt=007", "--param=by=02").integers == [6]
+
+
 def test_imported_kernels_and_aliases_need_no_choice(search, tmp_path) -> None:
     (tmp_path / "others.py").write_text(TWO)
     assert search(f"from others import two\n{ONE}alias = one\n").integers == [7]

@@ -12,6 +12,7 @@ from __future__ import annotations
 import inspect
 import math
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, overload
 
 from zlb.kernels.functions.plain_search import PlainSearch, list_missing_packages
@@ -112,16 +113,11 @@ class FunctionKernel(UserFunction):
             value, kind = params.get(parameter.name, parameter.default), self._kind(parameter)
             if value is parameter.empty:
                 raise KernelError(f"{self.name} needs the parameter {parameter.name}")
-            if kind is float and type(value) is int and abs(value) < INTEGERS_MAX:
-                value = float(value)
-            if kind is bytes and type(value) is str:
-                value = value.encode()
+            value = _convert(value, kind)
             if type(value) is not kind or (
                 isinstance(value, int) and not -INTEGERS_MAX <= value < INTEGERS_MAX
             ):
                 given = "" if type(value) is kind else f", not {type(value).__name__}"
-                if kind in (str, bytes) and type(value) is int:
-                    given += f": on the command line, write digits as {parameter.name}='json:\"007\"'"
                 if type(value).__module__ == "numpy":
                     given += ": NumPy's numbers compute differently, so convert it with .item()"
                 elif type(value) is int and kind is int:
@@ -136,6 +132,10 @@ class FunctionKernel(UserFunction):
     def parameter_names(self) -> list[str]:
         """Those after the integer."""
         return [parameter.name for parameter in self._parameters]
+
+    @property
+    def text_parameters(self) -> list[str]:
+        return [parameter.name for parameter in self._parameters if self._kind(parameter) in (str, bytes)]
 
     def _kind(self, parameter: inspect.Parameter) -> type | None:
         """Return the type of a parameter, by its annotation or else its default."""
@@ -160,6 +160,18 @@ def prepare_promptly(chosen: Kernel, params: Mapping[str, object]) -> Any:
     if type(chosen) is FunctionKernel:
         return chosen.prepare(params, is_prompt=True)
     return chosen.prepare(params)
+
+
+def _convert(value: object, kind: type | None) -> object:
+    """Return a parameter in its declared type, if that loses nothing. The command line cannot tell these apart."""
+    if kind is float and type(value) is int and abs(value) < INTEGERS_MAX:
+        return float(value)
+    with suppress(UnicodeError):
+        if kind is bytes and type(value) is str:
+            return value.encode()
+        if kind is str and type(value) is bytes:
+            return value.decode()
+    return value
 
 
 def _name_type(parameter: inspect.Parameter) -> str:

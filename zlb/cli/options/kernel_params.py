@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
 
 import click
 
@@ -21,7 +22,14 @@ _HEX, _JSON = "hex:", "json:"
 
 Value = object
 """A plain value of `wire.values`."""
-Given = tuple[str, Value]
+
+
+class Given(NamedTuple):
+    """One `--param`."""
+
+    name: str
+    value: Value
+    text: str
 
 
 class ParamType(TextType[Given]):
@@ -39,7 +47,7 @@ class ParamType(TextType[Given]):
             raise ValueError(f"a name has at most {NAME_MAX} characters, not {len(name)}")
         if not name.strip() or not name.isprintable():
             raise ValueError(f"{name!a} is not a valid name: it must be printable")
-        return name, _read_value(name, value)
+        return Given(name, _read_value(name, value), value)
 
 
 def _read_value(name: str, text: str) -> Value:
@@ -67,15 +75,20 @@ def _read_value(name: str, text: str) -> Value:
     return text
 
 
-def merge_params(params: dict[str, object], given: tuple[Given, ...]) -> dict[str, object]:
-    """Return what other options and `--param` give. Raise `click.UsageError` for a name that was given twice."""
+def merge_params(
+    params: dict[str, object], given: tuple[Given, ...], texts: Collection[str]
+) -> dict[str, object]:
+    """Return what other options and `--param` give. Raise `click.UsageError` for a name that was given twice.
+
+    The kernel takes those named in `texts` as text, so their digits are not a number.
+    """
     everything = dict(params)
-    for name, value in given:
+    for name, value, text in given:
         if name in params:
             raise click.UsageError(f"--param {name}: another option already sets it; give only one of them")
         if name in everything:
             raise click.UsageError(f"--param {name} is given twice")
-        everything[name] = value
+        everything[name] = text if name in texts and _INTEGER.fullmatch(text) else value
     return everything
 
 

@@ -17,6 +17,7 @@ from zlb.core.limits import TEXT_BYTES_MAX
 from zlb.core.range_syntax import merge
 from zlb.core.work import StopRule
 from zlb.kernels import Kernel, KernelError, load_kernel
+from zlb.kernels.function_kernel import FunctionKernel
 from zlb.kernels.hashes.bitcoin import NONCE_AT, Versions, header_params, nbits_to_target
 from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.kernels.hashes.kernel import HashKernel
@@ -292,8 +293,9 @@ def _read_parts(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
     affixes = {
         key: getattr(flags, key) for key in ("encoding", "match", "prefix", "suffix", "times", "then", "mask")
     }
+    options = goal | {key: value for key, value in affixes.items() if value is not None}
     params = merge_params(
-        goal | {key: value for key, value in affixes.items() if value is not None}, flags.param
+        options, flags.param, kernel.text_parameters if isinstance(kernel, FunctionKernel) else ()
     )
     if "target" in goal:
         params.setdefault("match", "bitcoin")
