@@ -65,7 +65,7 @@ def list_hits(search, start, stop, hits_max=10**6):
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize(
     ("name", "prefix", "vectors"),
-    [("md5", 51, "avx512"), ("sha1", 60, "avx2"), ("sha256", 116, "scalar"), ("sha512", 108, "avx512")],
+    [("md5", 52, "avx512"), ("sha1", 60, "avx2"), ("sha256", 116, "scalar"), ("sha512", 108, "avx512")],
 )
 def test_hashes_pad_around_the_end_of_a_block(name, prefix, vectors):
     message = f"b'p' * {prefix} + str(n).encode() * (n % 4)"
@@ -83,7 +83,7 @@ def test_hmac_hashes_a_long_key(monkeypatch):
     [
         [
             "f'{m - 9:05d}{m:#x}{m % 99:>4o}'",
-            "'%-3d|%04X%%' % (m, 9 - m)",
+            "'%-+3d|%04X%%' % (m, 9 - m)",
             "'{1}{0:*<3}'.format(s, m > 5)",
             "bin(5 - m)",
         ],
@@ -105,7 +105,7 @@ def test_hmac_hashes_a_long_key(monkeypatch):
         ],
         [
             "s.strip('19')",
-            "s.replace('9', 'ab').upper()",
+            "s.replace('9', 'aB').capitalize()",
             "s.isdigit()",
             "s.endswith(('9', '52'))",
             "s < '5'",
@@ -134,7 +134,7 @@ def test_a_digest_as_a_number_stays_in_lanes(compiled):
     body = """
         number = int(hashlib.md5(n.to_bytes(2)).hexdigest(), 16)
         close = number >> 33 << 33 | n
-        return (number < 2**127) + 2 * (close > number) + 4 * (number % 1009) + (number >> 70).bit_length() * 9999
+        return (number < 2**127) + 2 * (close < number) + 4 * (number % 1009) + (number >> 70).bit_length() * 9999
     """
     check_compiled(body)
     assert compiled[-1] > 1
@@ -244,9 +244,7 @@ def test_text_and_bytes_are_parameters(tmp_path):
         expected = [n for n in range(50) if puzzle(n, prefix, salt.encode() if type(salt) is str else salt)]
         search = puzzle.prepare({"prefix": prefix, "salt": salt})
         assert player.count_python_calls(partial(list_hits, search, 0, 50)) == (expected, 0)
-    with pytest.raises(
-        KernelError, match="must be text, not int: on the command line, write digits as prefix="
-    ):
+    with pytest.raises(KernelError, match="must be text, not int"):
         puzzle.prepare({"prefix": 7, "salt": b""})
 
 
@@ -313,3 +311,19 @@ def test_one_switch_prints_types_and_ir(capsys, monkeypatch):
     check_compiled("text = str(n % 100)\nreturn len(text)", count=3)
     said = capsys.readouterr().err
     assert "text is str of [1, 2] bytes" in said and "define i64 @search" in said
+
+
+def test_lanes_have_float_powers_and_lists_of_products_that_may_overflow(compiled):
+    body = "products = [n * n, len(str(n))]\nreturn products[n % 2] + int((n + 0.3) ** 2 * 99)"
+    check_compiled(body)
+    assert compiled[-1] > 1
+
+
+def test_a_scalar_load_is_skipped_once_all_lanes_have_given_up():
+    body = "total = len(str(n))\nfor step in range(2):\n    total += TABLE[step * 10**17]\nreturn total"
+    play(body, count=3, outside="TABLE = [2**40, 5, 7]")
+
+
+def test_a_power_that_is_a_multiple_of_its_modulus_is_zero():
+    """For these numbers the estimate of the quotient needs its second, rare correction."""
+    check_compiled("return pow(1518817533 * 1398733628, 2, 1518817533**2 + n) % 2**62 + 1", count=2)

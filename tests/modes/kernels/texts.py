@@ -102,7 +102,7 @@ SPECIFICATIONS = (
     "<7",
     "*>12",
     "0>9x",
-    "021d",
+    "+021d",
 )
 TOPICS = (
     "formats",
@@ -130,7 +130,7 @@ STRINGS = {
             "f'{$v > 5}'",
             "str([1.5, 'a'][0]) + t",
         ),
-        *("('%d-%s' % ($i, $u))", "('%05d%%%-4x|%#X' % ($i, $i, $i))", "('%3s' % $i)", "('%-5s.' % $u)"),
+        *("('%d-%s' % ($i, $u))", "('%+05d%%%-4x|%#X' % ($i, $i, $i))", "('%3s' % $i)", "('%-5s.' % $u)"),
         *("'{}:{:$p}'.format($u, $i)", "'{1}{0:{w}}{{}}{k!s}'.format($i, $u, w=4, k=$i)"),
         *(
             "$u.zfill($w)",
@@ -165,7 +165,14 @@ STRINGS = {
         ),
     ),
     "scans": (
-        *("$u.upper()", "$u.lower()", "$u.swapcase()", "$u.strip()", "$u.lstrip('01')", "$u.rstrip($u[:2])"),
+        *(
+            "$u.upper()",
+            "$u.lower()",
+            "$u.swapcase().capitalize()",
+            "$u.strip()",
+            "$u.lstrip('01')",
+            "$u.rstrip($u[:2])",
+        ),
         *(
             "$u.replace('1', 'xy')",
             "$u[:9].replace('00', '')",

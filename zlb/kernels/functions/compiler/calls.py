@@ -6,6 +6,7 @@ import ast
 import inspect
 import random
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import is_dataclass
 from functools import cache, partial
 from inspect import Parameter
 from types import BuiltinMethodType, FunctionType, MethodType
@@ -128,6 +129,8 @@ class Calls:
             return instance
         if type(initialise) is not FunctionType:
             flow.give_up(text)
+        if is_dataclass(kind) and self._bodies.find(initialise) is None:
+            flow.give_up(f"{text}, which makes a dataclass")
         if self._call_function(text, initialise, [instance, *arguments], keywords) != NONE:
             flow.give_up(f"{text}, whose `__init__` returns something")
         return instance

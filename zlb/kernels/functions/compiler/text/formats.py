@@ -20,10 +20,9 @@ from zlb.kernels.functions.compiler.text.strings import concatenate, fold, open_
 from zlb.kernels.functions.compiler.values import Int, Known, Record, Value, make_int, make_text, split_record
 
 EMPTY = make_text("")
-SPECIFICATION = re.compile(
-    r"(?:(?P<fill>[ -~])?(?P<side>[<>]))?(?P<prefix>#?)(?P<zero>0?)(?P<width>[0-9]{0,3})(?P<code>[bdosxX]?)"
-)
-FIELD = re.compile(r"%(?P<side>-?)(?P<prefix>#?)(?P<zero>0?)(?P<width>[0-9]{0,3})(?P<code>.?)", re.DOTALL)
+FLAGS = r"(?P<plus>\+?)(?P<prefix>#?)(?P<zero>0?)(?P<width>[0-9]{0,3})"
+SPECIFICATION = re.compile(r"(?:(?P<fill>[ -~])?(?P<side>[<>]))?" + FLAGS + "(?P<code>[bdosxX]?)")
+FIELD = re.compile(f"%(?P<side>-?){FLAGS}(?P<code>.?)", re.DOTALL)
 CONVERSIONS = {"s": str, "r": repr, "a": ascii}
 
 
@@ -34,6 +33,7 @@ class Layout(NamedTuple):
     width: int = 0
     has_prefix: bool = False
     has_zeros: bool = False
+    plus: str = ""
     side: str = ""
     fill: str = " "
 
@@ -150,7 +150,9 @@ class _Template:
 
 
 def _read_layout(found: re.Match[str]) -> Layout:
-    return Layout(found["code"], int(found["width"] or 0), bool(found["prefix"]), bool(found["zero"]))
+    return Layout(
+        found["code"], int(found["width"] or 0), bool(found["prefix"]), bool(found["zero"]), found["plus"]
+    )
 
 
 def _list_arguments(flow: Flow, values: Value) -> list[Value]:
@@ -180,10 +182,11 @@ def _fill_field(flow: Flow, found: re.Match[str], is_binary: bool, value: Value)
 
 
 def _lay_out(flow: Flow, value: Value, layout: Layout) -> Value:
+    has_flags = layout.has_prefix or layout.has_zeros or layout.plus
     is_integer = isinstance(value.type, Int) and value.type.kind is not np.bool_
     if is_integer and layout.code != "s":
         text, side = _spell(flow, integers.demand(flow, value), layout), ">"
-    elif value.type.kind is str and layout.code in ("", "s") and not (layout.has_prefix or layout.has_zeros):
+    elif value.type.kind is str and layout.code in ("", "s") and not has_flags:
         text, side = value, "<"
     else:
         flow.give_up(f"the text of a {value.type.kind.__name__}")
@@ -204,5 +207,5 @@ def _spell(flow: Flow, number: Value, layout: Layout) -> Value:
         )
 
     negative = partial(spell, "-", number.bounds.lo, -1)
-    natural = partial(spell, "", 0, number.bounds.hi)
+    natural = partial(spell, layout.plus, 0, number.bounds.hi)
     return flow.choose(integers.compare(flow, "lt", number, ZERO), negative, natural)

@@ -71,6 +71,10 @@ def may_contain(text: Any, letters: Any) -> Any:
     """Return False if the type of a text excludes all these constant characters."""
 
 
+def capitalize(text: Any, /) -> Any:
+    return text[:1].upper() + text[1:].lower()
+
+
 def count_leading(text: Any, letters: Any) -> Any:
     if letters is None:
         letters = list_spaces(text)

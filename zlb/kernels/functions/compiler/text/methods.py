@@ -107,6 +107,7 @@ CLASS_METHODS: dict[tuple[type, str], Callable[..., Any]] = {
 }
 _SHARED: dict[str, Callable[..., Any]] = {
     **{name: partial(scans.test_class, name) for name in CLASSES},
+    "capitalize": library.capitalize,
     "count": scans.count,
     "endswith": partial(scans.has_affix, False),
     "find": partial(scans.find, True),
