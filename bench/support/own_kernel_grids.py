@@ -94,7 +94,9 @@ def _open_new_peers() -> Iterator[tuple[list[str], Path]]:
 def _measure_rate(grid: zlb.Grid, kernel: Kernel, seconds: float, params: dict[str, object]) -> float:
     began = time.perf_counter()
     job = grid.search(kernel, ENDLESS, until="all", **params)  # type: ignore[arg-type]
-    if job.wait(seconds):
+    while not job.wait(seconds) and not job.progress().done:
+        pass  # a short run may end before the first report
+    if job.wait(0):
         job.result()  # raises its failure
     per_s = job.progress().done / (time.perf_counter() - began)
     job.cancel()
