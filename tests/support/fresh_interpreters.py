@@ -108,6 +108,7 @@ def preload():
     """Do once what most files would need, and what takes longer than their tests."""
     for name in PRELOADED:
         import_module(name)
+    gc.unfreeze()  # or Hypothesis cannot see who refers to its generator, and warns
     hypothesis.find(hypothesis.strategies.text(), bool)  # it reads the constants of all imported modules
     gc.freeze()  # what all forks share is never looked at, and so never copied
 
