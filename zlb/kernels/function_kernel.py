@@ -146,7 +146,9 @@ class FunctionKernel(UserFunction):
 def kernel(function: Callable[..., int]) -> FunctionKernel: ...
 @overload
 def kernel() -> Callable[[Callable[..., int]], FunctionKernel]: ...
-def kernel(function: Callable[..., int] | None = None) -> Any:
+def kernel(
+    function: Callable[..., int] | None = None,
+) -> FunctionKernel | Callable[[Callable[..., int]], FunctionKernel]:
     """Make a search kernel of a function of one integer, as a decorator (docs/guides/writing-kernels.md).
 
     `zlb.Grid().search(f, range(10**6), …)` runs it wherever your functions run. Peers can also have it installed, with
