@@ -33,7 +33,7 @@ from zlb.core.text_input import InputError
 from zlb.jobs import runner
 from zlb.jobs.control import control_job
 from zlb.jobs.folder import list_folders
-from zlb.jobs.stored.replay import Replay
+from zlb.jobs.stored.job_machines import JobMachines
 from zlb.maps.checkpoint.store import CheckpointDatabase
 from zlb.maps.journal import Journal
 from zlb.workspace.directory.running_call import check_data_size
@@ -466,8 +466,8 @@ def test_job_says_that_it_waits_for_peers_and_can_be_cancelled_meanwhile(monkeyp
             control_job(folder, "cancel")
         raise Unreachable("none answers")
 
-    monkeypatch.setattr(Replay, "_connect", connect)
-    monkeypatch.setattr("zlb.jobs.stored.replay.RECONNECT_S_MIN", 0.001)
+    monkeypatch.setattr(JobMachines, "_connect", connect)
+    monkeypatch.setattr("zlb.jobs.stored.job_machines.RECONNECT_S_MIN", 0.001)
     runner.run_job(folder)
     assert "waiting for peers: none answers" in details[1]
     assert folder.read_summary().state == "cancelled"

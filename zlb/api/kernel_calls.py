@@ -23,7 +23,7 @@ import logging
 import sys
 import time
 from collections import Counter, deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import CancelledError
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
@@ -34,14 +34,15 @@ from zlb.api.grid_queues import GridQueues, plan_tracking
 from zlb.api.machines import GridMachines
 from zlb.api.slice_call import NoMachineLeft, SliceCall, SliceEnd, SliceTerms
 from zlb.api.slice_machines import SliceMachines, show_peer
-from zlb.calls.client.call_queue import CallQueue
-from zlb.calls.client.lifecycle import pack_spec
+from zlb.calls.client.call_queue import CallQueue, QueueHold
+from zlb.calls.client.lifecycle import CallSpec, pack_spec
 from zlb.calls.client.options import DEFAULT_OPTIONS, Options
-from zlb.calls.client.tally import format_error
+from zlb.calls.client.tally import CallTally, format_error
 from zlb.calls.packing.own_modules import list_own_imported
 from zlb.calls.packing.pickled_calls import pack_by_value, travels_by_value
 from zlb.calls.packing.resources import cores_here
 from zlb.calls.program.submitter.environment import NamedVariables
+from zlb.calls.program.submitter.program_tracker import ProgramTracker
 from zlb.calls.sent_kernel import SentKernel, SliceResult
 from zlb.core import humanize
 from zlb.core.config import Method
@@ -68,7 +69,7 @@ log = logging.getLogger("zlb")
 
 
 @dataclass
-class _Slice:
+class Slice:
     """A run. It is answered once, although a late call may outlast that."""
 
     run_id: RunId
@@ -84,30 +85,16 @@ class _Slice:
 
 
 class KernelCalls(KernelRuns):
-    """An executor that performs the runs of `request` as calls in `queue`, with the kernel as it is now.
+    """An executor that performs the runs of one search as calls of `spec` in `queue`. It counts integers in `tally`."""
 
-    Raise `TypeError` if that cannot be pickled, `ValueError` if these machines cannot do the `verify` of `options`, and
-    `ZlbError` if no peer takes calls.
-    """
-
-    def __init__(
-        self, machines: GridMachines, queue: CallQueue, options: Options, request: SearchRequest
-    ) -> None:
+    def __init__(self, queue: CallQueue, hold: QueueHold, spec: CallSpec, tally: CallTally) -> None:
         super().__init__()
         self._queue = queue
-        self._hold = queue.hold()
-        with ExitStack() as on_failure:
-            on_failure.callback(queue.release, self._hold)
-            check = machines.read_check_rule(options).open_check(queue)
-            lacks_modules = machines.find_target().engine is not None and queue.program.project is None
-            function = _wrap_kernel(request, check is not None, lacks_modules)
-            self._spec = pack_spec(self._hold, options._replace(timeout=None, check=check), function)
-            on_failure.pop_all()
-        self.kernel_bytes = sum(blob.size for blob in self._spec.function.blobs)
+        self._hold = hold
+        self._spec = spec
+        self.kernel_bytes = sum(blob.size for blob in spec.function.blobs)
         self._has_peers = queue.find_referee() is not None
-        if check is not None and check.share and not request.can_verify(Method.SHARES):
-            log.warning(SPOT_MISSES_SKIPPING)
-        self._slices: dict[SliceCall, _Slice] = {}
+        self._slices: dict[SliceCall, Slice] = {}
         """By each call whose end was not handled yet."""
         self._ends: deque[SliceEnd] = deque()
         """Any thread appends to it. All other state belongs to the search's thread."""
@@ -116,13 +103,11 @@ class KernelCalls(KernelRuns):
         """Those that were slow to start at the latest `JobProgress`."""
         self._expected_ns = 0
         """How long the latest slice took."""
-        self._left = request.size
+        self._left = tally.total or 0
         """The integers that were not searched at the latest `JobProgress`."""
-        self._tally = queue.tallies.add_map(request.name or request.job.kernel, min(request.size, COUNT_MAX))
-        """For dashboards. It counts integers."""
-        self._tally.search = request.job.id
+        self._tally = tally
         self._has_begun = False
-        self._repeats = long_integers.RepeatFilter(request.job.kernel)
+        self._repeats = long_integers.RepeatFilter(spec.name)
         long_integers.log.addFilter(self._repeats)
 
     def count_slots(self) -> int:
@@ -149,7 +134,7 @@ class KernelCalls(KernelRuns):
 
     def run(self, run_id: RunId, work: Work) -> None:
         assert isinstance(work, SearchRange), "a local search does nothing else"
-        self._start_call(_Slice(run_id, work))
+        self._start_call(Slice(run_id, work))
 
     def stop(self, run_id: RunId) -> None:
         """A slice that has begun ends soon by itself. An interrupt would lose its results, and perhaps its worker."""
@@ -169,7 +154,7 @@ class KernelCalls(KernelRuns):
         self._tally.finish(is_complete=False)
         self._queue.release(self._hold)
 
-    def _start_call(self, owner: _Slice) -> None:
+    def _start_call(self, owner: Slice) -> None:
         work = owner.work
         avoided = frozenset(map(find_machine, owner.failures))
         if owner.calls:
@@ -180,11 +165,16 @@ class KernelCalls(KernelRuns):
             backlog=self._left // (work.stop - work.start),
             avoided=avoided,
             follows_failure=bool(owner.failures),
+            is_patient=self._is_patient(owner),
         )
         call = SliceCall(self._queue, self._spec, work, terms, self._machines, self._on_end)
         owner.calls.append(call)
         self._slices[call] = owner
         call.start()
+
+    def _is_patient(self, owner: Slice) -> bool:
+        """See `SliceTerms`. A user is present, who can start the search again."""
+        return False
 
     def _is_slow(self, call: SliceCall) -> bool:
         return self._machines.is_slow_to_start(call.peer, call.taken_at)
@@ -215,13 +205,13 @@ class KernelCalls(KernelRuns):
     def _handle_end(self, end: SliceEnd) -> None:
         owner = self._slices.pop(end.call)
         owner.calls.remove(end.call)
-        if found := _read_result(end.result, owner.work):
+        if found := read_result(end.result, owner.work):
             self._machines.note_started(end.where)
             self._accept(owner, end, found)
             return
         is_cancelled = isinstance(end.result, CancelledError)
         is_peers_failure = self._has_peers and bool(end.where) and not is_cancelled
-        reason = _describe_failure(end.result, owner.work)
+        reason = describe_failure(end.result, owner.work)
         if is_peers_failure:
             owner.failures[end.where] = reason
         if owner.is_answered or owner.calls:  # another call decides
@@ -235,7 +225,7 @@ class KernelCalls(KernelRuns):
         else:
             self._answer(owner, _combine_failures({end.where: reason}))
 
-    def _accept(self, owner: _Slice, end: SliceEnd, found: SliceResult) -> None:
+    def _accept(self, owner: Slice, end: SliceEnd, found: SliceResult) -> None:
         if owner.is_answered:
             return
         stopped_at, hits, samples, warnings = found
@@ -246,33 +236,73 @@ class KernelCalls(KernelRuns):
             else:
                 call.cancel(running=False)
         self._expected_ns = end.busy_ns
-        if find_machine(end.where) not in self._machines.avoided:
-            self._tally.add(stopped_at - owner.work.start, end.where)
-        author = NodeId(end.where) if self._has_peers and end.where else None
+        integers = stopped_at - owner.work.start
+        peer = self._choose_author(end, integers)
+        if find_machine(peer) not in self._machines.avoided:
+            self._tally.add(integers, peer)
+        author = NodeId(peer) if self._has_peers and peer else None
         searched = Searched(stopped_at, tuple(make_hits(hits)), end.busy_ns, samples, warnings, author)
         self._answer(owner, searched)
 
-    def _answer(self, owner: _Slice, outcome: Outcome) -> None:
+    def _choose_author(self, end: SliceEnd, integers: int) -> str:
+        """The verdict of a check is a trusted machine's answer, so a volunteer would never get its credit."""
+        voters = [voter for voter in end.voters if find_machine(voter) not in self._machines.avoided]
+        return self._machines.choose_credited(voters, integers) if voters else end.where
+
+    def _answer(self, owner: Slice, outcome: Outcome) -> None:
         owner.is_answered = True
         self._end(owner.run_id, outcome)
+
+
+def open_kernel_calls(
+    machines: GridMachines, queue: CallQueue, options: Options, request: SearchRequest
+) -> KernelCalls:
+    """Return the calls of a search, with its kernel as it is now.
+
+    Raise `TypeError` if that cannot be pickled, `ValueError` if these machines cannot do the `verify` of `options`, and
+    `ZlbError` if no peer takes calls.
+    """
+    hold = queue.hold()
+    with ExitStack() as on_failure:
+        on_failure.callback(queue.release, hold)
+        check = machines.read_check_rule(options).open_check(queue)
+        lacks_modules = machines.find_target().engine is not None and queue.program.project is None
+        function = wrap_kernel(request, check is not None, lacks_modules)
+        spec = pack_spec(hold, options._replace(timeout=None, check=check), function)
+        on_failure.pop_all()
+    if check is not None and check.share and not request.can_verify(Method.SHARES):
+        log.warning(SPOT_MISSES_SKIPPING)
+    tally = queue.tallies.add_map(request.name or request.job.kernel, min(request.size, COUNT_MAX))
+    tally.search = request.job.id
+    return KernelCalls(queue, hold, spec, tally)
+
+
+def plan_command_calls(
+    target: GridTarget, uses_volunteers: bool
+) -> tuple[GridMachines, Callable[[], ProgramTracker]]:
+    """Return the machines of a command's search, which has no grid, and what makes the tracker of its program."""
+    machines = GridMachines(FUNCTIONS, target.endpoints, target.state_dir, None, uses_volunteers)
+    machines.target = target._replace(slots=target.slots or cores_here())
+    variables = NamedVariables(None, has_volunteers=uses_volunteers)
+    machines.list_withheld = variables.list_withheld
+    return machines, plan_tracking(None, (), None, None, None, variables)
 
 
 def open_command_calls(
     target: GridTarget, verify: str | None, uses_volunteers: bool, request: SearchRequest
 ) -> KernelCalls:
-    """Return the calls of a command's search, which has no grid. They end with the search."""
-    machines = GridMachines(FUNCTIONS, target.endpoints, target.state_dir, None, uses_volunteers)
-    machines.target = target._replace(slots=target.slots or cores_here())
-    variables = NamedVariables(None, has_volunteers=uses_volunteers)
-    machines.list_withheld = variables.list_withheld
-    queues = GridQueues(machines, None, plan_tracking(None, (), None, None, None, variables))
+    """Return the calls of a command's search. They end with the search."""
+    machines, track_program = plan_command_calls(target, uses_volunteers)
+    queues = GridQueues(machines, None, track_program)
     try:
-        return KernelCalls(machines, queues.open_calls(), DEFAULT_OPTIONS.change(verify=verify), request)
+        return open_kernel_calls(
+            machines, queues.open_calls(), DEFAULT_OPTIONS.change(verify=verify), request
+        )
     finally:
         queues.shut_down(wait=False, cancel_waiting=False, cancel_running=False)
 
 
-def _wrap_kernel(request: SearchRequest, is_compared: bool, lacks_modules: bool) -> SentKernel:
+def wrap_kernel(request: SearchRequest, is_compared: bool, lacks_modules: bool) -> SentKernel:
     """If workers do not get the program's modules, as those of an engine, a function takes along what it uses."""
     kernel = request.kernel
     assert kernel is not None, "a submitter has the kernel of its job"
@@ -285,7 +315,7 @@ def _wrap_kernel(request: SearchRequest, is_compared: bool, lacks_modules: bool)
     return SentKernel(kernel, request.params, is_compared, pickled)
 
 
-def _read_result(result: object, work: SearchRange) -> SliceResult | None:
+def read_result(result: object, work: SearchRange) -> SliceResult | None:
     """Return None unless it has the right form. A volunteer may have made it up."""
     try:
         found: SliceResult = msgspec.convert(result, SliceResult, builtin_types=(bytes,))
@@ -299,7 +329,7 @@ def _read_result(result: object, work: SearchRange) -> SliceResult | None:
     return found if all(work.start <= n < stopped_at for n, _ in hits) else None
 
 
-def _describe_failure(failure: object, work: SearchRange) -> str:
+def describe_failure(failure: object, work: SearchRange) -> str:
     """Return one line for the text of a kernel's failure, the exception of its call, or an invalid result."""
     if isinstance(failure, str):
         text = failure

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from collections.abc import Callable
@@ -20,6 +21,9 @@ if TYPE_CHECKING:
     from zlb.api.slice_machines import SliceMachines
     from zlb.calls.client.answer_comparison import PeerAnswer
 
+QUORUM_NEEDS_IT = "a quorum needs it"
+NONE_MAY_SEARCH = "none that is connected may search their integers"
+
 
 class NoMachineLeft(JobFailed):
     """The error of a call that all present machines are excluded from."""
@@ -36,6 +40,10 @@ class SliceTerms(NamedTuple):
     """Machines, besides those that the whole search avoids. If there are any, the slice is late, and goes first."""
     follows_failure: bool
     """Whether the slice has failed on a machine. If it fails on all, that is reported instead of waiting for more."""
+    is_patient: bool = False
+    """Whether it waits without limit for a machine that may search it, whatever has happened to it."""
+    claimed: tuple[int, ...] | None = None
+    """If set, the call only confirms these hits."""
 
 
 class SliceEnd(NamedTuple):
@@ -46,6 +54,8 @@ class SliceEnd(NamedTuple):
     """Its value or its exception. A text is the failure of its kernel."""
     where: str = ""
     busy_ns: int = 0
+    voters: tuple[str, ...] = ()
+    """If it was verified: all the peers that have returned this result."""
 
 
 class SliceCall(Call):
@@ -60,7 +70,9 @@ class SliceCall(Call):
         machines: SliceMachines,
         on_end: Callable[[SliceEnd], None],
     ) -> None:
-        row = work.start, work.stop, work.hits_max, tuple(map(tuple, work.patterns))
+        row: tuple[object, ...] = work.start, work.stop, work.hits_max, tuple(map(tuple, work.patterns))
+        if terms.claimed is not None:
+            row += (terms.claimed,)
         super().__init__(queue, spec, *pack_calls([row], {}, spec.name))
         self.options = spec.options
         self.taken_at = time.monotonic()
@@ -98,20 +110,26 @@ class SliceCall(Call):
             return None
         batch.backlog = self._terms.backlog
         avoided = self._terms.avoided | self._machines.avoided
-        if avoided or batch.eligibility:
+        if avoided or batch.eligibility or self._terms.is_patient:
             given = batch.eligibility or Eligibility(frozenset())
             batch.eligibility = given._replace(
-                avoided=given.avoided | avoided, awaits_voter=self._awaits_voter()
+                avoided=given.avoided | avoided, awaited=self._explain_awaited()
             )
         return batch
 
     def finish_input(self, wait: bool) -> None:
         pass
 
+    def _explain_awaited(self) -> str:
+        """See `Eligibility.awaited`."""
+        if self._awaits_voter():
+            return QUORUM_NEEDS_IT
+        return NONE_MAY_SEARCH if self._terms.is_patient else ""
+
     def _awaits_voter(self) -> bool:
         """Return whether it waits for a further machine of its quorum, as a search by name does."""
         check = self.options.check
-        if check is None or check.share or self.options.wait is not None:
+        if check is None or check.share or self.options.wait not in (None, math.inf):
             return False
         if self.votes >= check.copies:  # they differ
             return False
@@ -148,9 +166,15 @@ class SliceCall(Call):
         self._report(SliceEnd(self, _choose_result(values, errors), batch.where, returned.busy_ns))
 
     def _on_answered(self, answer: PeerAnswer, is_unchecked: bool) -> None:
-        self._report(
-            SliceEnd(self, _choose_result(answer.values, answer.errors), answer.where, answer.busy_ns)
-        )
+        result = _choose_result(answer.values, answer.errors)
+        self._report(SliceEnd(self, result, answer.where, answer.busy_ns, self._list_voters(answer)))
+
+    def _list_voters(self, verdict: PeerAnswer) -> tuple[str, ...]:
+        if self._poll is None:
+            return ()
+        from zlb.calls.client.answer_comparison import agree
+
+        return tuple(one.where for one in self._poll.answers if one.where and agree(one, verdict))
 
     def _on_failed(self, error: BaseException) -> None:
         self._report(SliceEnd(self, error, self.where))

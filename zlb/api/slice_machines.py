@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 
 from zlb.core import humanize
 from zlb.core.ids import find_machine
@@ -28,6 +29,8 @@ class SliceMachines:
         self._started_at: dict[str, float] = {}
         """When each machine returned its first slice, the earliest first."""
         self._named_slow: set[str] = set()
+        self._owed: defaultdict[str, float] = defaultdict(float)
+        """The integers that each peer has helped to search, less those that it was credited with."""
 
     def avoid(self, peer: str) -> None:
         self.avoided |= {find_machine(peer)}
@@ -38,6 +41,14 @@ class SliceMachines:
             if find_machine(peer) not in self.avoided:
                 self.avoid(peer)
                 log.warning("%s gets no more of this search: %s", show_peer(peer), reason)
+
+    def choose_credited(self, voters: Sequence[str], integers: int) -> str:
+        """Return which of the peers that have searched one slice gets its credit. Over time, each gets equal shares."""
+        for voter in voters:
+            self._owed[voter] += integers / len(voters)
+        credited = max(voters, key=self._owed.__getitem__)
+        self._owed[credited] -= integers
+        return credited
 
     def note_started(self, peer: str) -> None:
         self._started_at.setdefault(find_machine(peer), time.monotonic())

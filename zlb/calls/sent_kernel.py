@@ -53,10 +53,20 @@ class SentKernel:
             self._sources = collect_sources(kernel.function)
 
     def __call__(
-        self, start: int, stop: int, hits_max: int, patterns: Sequence[tuple[int, int]]
+        self,
+        start: int,
+        stop: int,
+        hits_max: int,
+        patterns: Sequence[tuple[int, int]],
+        claimed: Sequence[int] | None = None,
     ) -> SliceResult | str:
-        """Search a slice. Return a text if the kernel fails, because only built-in exceptions travel as data."""
+        """Search a slice. Return a text if the kernel fails, because only built-in exceptions travel as data.
+
+        With `claimed`, only those integers are tested, and by the kernel's checker.
+        """
         try:
+            if claimed is not None:
+                return stop, self._confirm(claimed), (), ()
             prepared = self._prepare()
             found = self._search(prepared, start, stop, hits_max, [Pattern(*pattern) for pattern in patterns])
             hits = tuple((int(n), bytes(digest)) for n, digest in found.hits)
@@ -72,6 +82,14 @@ class SentKernel:
             warnings = ()
         return int(found.stopped_at), hits, samples, warnings
 
+    def _load(self) -> Kernel:
+        kernel: Kernel = pickle.loads(self._kernel) if isinstance(self._kernel, bytes) else self._kernel
+        return kernel
+
+    def _confirm(self, claimed: Sequence[int]) -> tuple[tuple[int, bytes], ...]:
+        check = self._load().checker(self._params)
+        return tuple((n, bytes(digest)) for n in claimed if (digest := check(n)) is not None)
+
     def _prepare(self) -> Any:
         with _preparing:
             if self.key not in _prepared:
@@ -79,8 +97,7 @@ class SentKernel:
                     from zlb.kernels.functions.sources import receive_sources
 
                     receive_sources(self._sources)
-                kernel = pickle.loads(self._kernel) if isinstance(self._kernel, bytes) else self._kernel
-                _prepared[self.key] = prepare_promptly(kernel, self._params)
+                _prepared[self.key] = prepare_promptly(self._load(), self._params)
             _prepared.move_to_end(self.key)
             if len(_prepared) > SEARCHES_MAX:
                 _prepared.popitem(last=False)

@@ -67,6 +67,11 @@ class CallProgress(Struct, array_like=True, frozen=True, gc=False):
     hits: Count = 0
 
     @property
+    def is_held(self) -> bool:
+        """Whether it is the keeper's side of a held search. Users see only the search."""
+        return bool(self.search) and self.is_detached
+
+    @property
     def eta_s(self) -> float | None:
         if self.state != "running" or self.total is None or self.per_s < 1e-9:
             return None

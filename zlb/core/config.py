@@ -209,6 +209,8 @@ class SearchOptions(Struct, frozen=True, kw_only=True):
     """See `CoordinatorConfig`."""
     kernel_version: NodeOrNone = ""
     """A digest of the submitter's copy of a user's kernel, which peers compare with theirs. Empty for zlb's own."""
+    keeper: NodeOrNone = ""
+    """The host name of a held search's keeper, for display only."""
 
     @property
     def verify_text(self) -> str:

@@ -179,7 +179,7 @@ class Oracle(NamedTuple):
     by_vote: bool = False
     """Whether `check` cannot tell, as for results of tasks: they can only be compared, and each integer has one."""
     confirm: Callable[[Sequence[int], list[bytes]], bool] | None = None
-    """Whether `check` gives these digests for these ascending integers. Only the built-in hashes have this shortcut."""
+    """Whether `check` gives these digests for these ascending integers. If it is set, reports need only this."""
 
 
 Checker = Callable[[str, bytes, Sequence[Span] | None], Oracle | str]

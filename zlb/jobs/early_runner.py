@@ -51,4 +51,6 @@ class EarlyRunner:
 
 
 def make_runner_command(python: str, folder: JobFolder, *options: str) -> list[str]:
-    return [python, "-P", "-m", "zlb.jobs.runner", os.fspath(folder.path), *options]
+    is_held = folder.exists() and folder.read_record().is_held
+    module = "zlb.api.held.runner" if is_held else "zlb.jobs.runner"
+    return [python, "-P", "-m", module, os.fspath(folder.path), *options]

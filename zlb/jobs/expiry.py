@@ -49,6 +49,8 @@ def _release_spare(folder: JobFolder) -> None:
 def _release_inputs(folder: JobFolder) -> None:
     from zlb.jobs.stored.result_store import read_pages
 
+    if folder.read_record().is_held:  # only its search's end makes the kernel useless
+        return
     if folder.read_summary().is_open or read_pages(folder.path, 0):
         return
     # The summary is read again under the folder's lock, which a retry takes too.

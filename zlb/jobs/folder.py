@@ -56,6 +56,8 @@ from zlb.workspace.undo import JobDirectories
 FORMAT = StoredFormat("job folder", 4)
 PAIRED_FORMAT = FORMAT._replace(version=5)
 """Format 4 with a standby. An older peer would run both copies."""
+HELD_FORMAT = FORMAT._replace(version=6)
+"""Format 4 with the kernel of a held search. An older peer would take it for an empty map, and complete that."""
 JOB_ID = re.compile(f"{RUN_PREFIX}[{ALPHABET}]{{6}}")
 JOBS = "jobs"
 COLLECTED = "collected.db"
@@ -161,6 +163,10 @@ class JobRecord(Struct, frozen=True):
     def is_detached(self) -> bool:
         return bool(self.first_summary.keeper)
 
+    @property
+    def is_held(self) -> bool:
+        return self.first_summary.progress.is_held
+
 
 class StandingNote(Struct, frozen=True):
     """Where a detached job is in the queue. It is stored as `standing.json`, so fields are only appended."""
@@ -203,11 +209,13 @@ class JobFolder:
         stored = FORMAT._replace(version=max(record.store_format, 2 if record.keeper else 1))
         if record.partner or record.holders:
             stored = PAIRED_FORMAT
+        if record.is_held:
+            stored = HELD_FORMAT
         self._write("job.json", stored.encode_json(record), is_durable=True)
 
     def read_record(self) -> JobRecord:
         text = (self.path / "job.json").read_bytes()
-        PAIRED_FORMAT.check_json(text, self.path)
+        HELD_FORMAT.check_json(text, self.path)
         return self._decode("job.json", lambda: msgspec.json.decode(text, type=JobRecord))
 
     def read_control(self) -> JobControl:

@@ -210,7 +210,8 @@ def commit_job(state_dir: str, job: str, record: JobRecord, control: JobControl)
         from zlb.jobs.stored.map_files import read_plan  # a collector needs none of its many imports
 
         plan = read_plan(folder.path, record.store_format)
-        folder.write_record(replace(record, ticket=draw_ticket(record, plan)))
+        ticket = None if record.is_held else draw_ticket(record, plan)  # nobody should queue behind a search
+        folder.write_record(replace(record, ticket=ticket))
         sync_folder(folder.path.parent)
         sync_folder(folder.state_dir)
 

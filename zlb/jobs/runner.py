@@ -43,8 +43,9 @@ from zlb.jobs.queue.gate import Gate
 from zlb.jobs.queue.scanner import PEER_STARTER
 from zlb.jobs.queue.starter import name_starter
 from zlb.jobs.recorder import record_detached
+from zlb.jobs.stored.job_machines import Supervisor
 from zlb.jobs.stored.pinned_inputs import DamagedInput
-from zlb.jobs.stored.replay import Replay, Supervisor
+from zlb.jobs.stored.replay import MapWatch, Replay
 from zlb.maps.journal import Journal
 from zlb.maps.map_calls import MapCalls
 from zlb.protocols.jobs.life import fail_job
@@ -113,25 +114,31 @@ def _run_round(folder: JobFolder, round_number: int, follower: StandingFollower)
         follower.start(journal, calls)
 
     record = folder.read_record()
-    supervisor = Supervisor(
+    supervisor = make_supervisor(folder, partial(_is_cancelled, folder), _is_outdated.set)
+    if _early_workers:
+        supervisor = supervisor._replace(early_worker=_early_workers.pop())
+    has_standby = record.partner is not None
+    watcher = MapWatch(partial(measure_room, folder.state_dir), watch, _has_committed.set, has_standby)
+    replay = Replay(folder.path, record.store_format, record.first_summary, round_number, supervisor, watcher)
+    had_room = replay.run()
+    _live_maps.clear()
+    return had_room
+
+
+def make_supervisor(
+    folder: JobFolder, is_cancelled: Callable[[], bool], on_replaced: Callable[[], None]
+) -> Supervisor:
+    return Supervisor(
         folder.state_dir,
         # The job's folder has the same name on its submitter.
         environment=(folder.path / ENVIRONMENT).relative_to(folder.state_dir).as_posix(),
-        measure_room=partial(measure_room, folder.state_dir),
         read_grant=lambda: folder.read_control().grant,
-        is_cancelled=partial(_is_cancelled, folder),
+        is_cancelled=is_cancelled,
         follow_order=partial(follow_order, folder.state_dir),
-        has_standby=record.partner is not None,
         write_summary=folder.write_summary,
-        watch=watch,
-        on_committed=_has_committed.set,
-        on_replaced=_is_outdated.set,
+        on_replaced=on_replaced,
         on_moved=partial(folder.change_control, partial(fail_job, why=JOB_MOVED)),
-        early_worker=_early_workers.pop() if _early_workers else None,
     )
-    had_room = Replay(folder.path, record.store_format, record.first_summary, round_number, supervisor).run()
-    _live_maps.clear()
-    return had_room
 
 
 def _is_wanted(folder: JobFolder) -> bool:

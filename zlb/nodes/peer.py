@@ -45,6 +45,7 @@ from zlb.core.events import (
     RosterKnown,
     Stopped,
 )
+from zlb.core.held_searches import find_held_search
 from zlb.core.ids import Address, Endpoint, JobId, NodeId, RunId, is_endpoint
 from zlb.core.limits import (
     COORDINATORS_DIALLED_MAX,
@@ -619,7 +620,10 @@ class Peer(MonitoredNode):
         self._absorb(now, self.worker.on_open_jobs(now, {JobId(job.job) for job in roster.jobs}))
         self.trackers.dial(now)
         held = self.worker.jobs  # whose results we may have: their coordinators come first
-        first = sorted(roster.jobs, key=lambda job: (job.job not in held, -job.priority))
+        leased = [
+            job for job in roster.jobs if not find_held_search(job.node)
+        ]  # a holder sends calls instead
+        first = sorted(leased, key=lambda job: (job.job not in held, -job.priority))
         self.neighbours.seek(job.node for job in first[:COORDINATORS_DIALLED_MAX])
         coordinators = [Endpoint(job.listen) for job in first if job.node != self.me]
         self._absorb(now, self.neighbours.keep(now, Reason.COORDINATOR, coordinators))

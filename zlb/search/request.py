@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from msgspec.structs import replace
 
 from zlb.core.config import Method, SearchOptions
+from zlb.core.held_searches import is_held
 from zlb.core.ids import Span, find_machine
 from zlb.core.limits import COPIES_MAX
 from zlb.core.work import Oracle, SearchJob, StopRule, is_named_task
@@ -95,6 +96,8 @@ class SearchRequest(NamedTuple):
 
         try:
             params = values.unpack(job.params)
+            if is_held(job.kernel):
+                return cls(target, job, None, params, job.spans)
             kernel = load_kernel(job.kernel)
             kernel.validate(params, job.spans)
             _estimate_tests(kernel, params)

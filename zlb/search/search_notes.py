@@ -139,7 +139,7 @@ class SearchNotes:
     def is_own(self, job: str) -> bool:
         """Return whether this state directory has submitted a search that trackers list."""
         is_file_name = os.path.basename(job) == job  # other clients choose ids freely
-        return is_file_name and (self.has_open(job) or os.path.exists(self._path / f"{job}.ended"))
+        return is_file_name and (self.has_open(job) or self.has_ended(job))
 
     def mark_ended(self, job: str) -> None:
         """Remember only that a search at the trackers was ours, as long as it is among the latest."""
@@ -151,6 +151,9 @@ class SearchNotes:
 
     def has_open(self, job: str) -> bool:
         return os.path.exists(self._path / f"{job}.json")
+
+    def has_ended(self, job: str) -> bool:
+        return os.path.exists(self._path / f"{job}.ended")
 
     def remove(self, job: str) -> None:
         for suffix in ".json", ".lock", ".draft":

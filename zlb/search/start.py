@@ -52,7 +52,14 @@ def open_search(request: SearchRequest) -> OpenSearch:
         from zlb.search.direct_search import DirectSearch
 
         return DirectSearch(request)
-    from zlb.search.tracked_search import TrackedSearch, fit_to_trackers
+    from zlb.search.tracked_search import TrackedSearch
+
+    return TrackedSearch(prepare_for_trackers(request))
+
+
+def prepare_for_trackers(request: SearchRequest) -> SearchRequest:
+    """Return the request within the trackers' limits. Raise `ValueError`."""
+    from zlb.search.tracked_search import fit_to_trackers
 
     if request.checkpoint is not None:
         raise ValueError(
@@ -63,7 +70,7 @@ def open_search(request: SearchRequest) -> OpenSearch:
         raise ValueError(f"name must be a string of at most {TEXT_BYTES_MAX} characters, not {name!r:.40}")
     request = request.with_options(chunk_count=min(request.options.chunk_count, COUNT_MAX))
     job = fit_to_trackers(request.job, request.make_oracle())
-    return TrackedSearch(request._replace(job=job))
+    return request._replace(job=job)
 
 
 def _warn_of_decimal(request: SearchRequest) -> None:

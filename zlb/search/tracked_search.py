@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import queue
 import time
+from collections.abc import Callable
 from contextlib import ExitStack
 
 from msgspec.structs import asdict, replace
@@ -25,6 +26,7 @@ from zlb.core.events import (
     WorkerAccused,
     WorkerView,
 )
+from zlb.core.held_searches import is_held
 from zlb.core.ids import Endpoint, JobId, NodeId
 from zlb.core.limits import COUNT_MAX, INTEGERS_MAX, MS, NO_PROGRESS_NS, PEERS_KNOWN_MAX, SECOND
 from zlb.core.timers import NEVER
@@ -58,7 +60,7 @@ from zlb.search.request import SearchRequest
 from zlb.search.run import UNCLAIMED, Listener, OpenSearch
 from zlb.search.search_bans import ban_cheat, warn_of_banned_work
 from zlb.search.search_notes import SearchNote, SearchNotes
-from zlb.search.wait_reasons import ask_coordinator, explain_priority
+from zlb.search.wait_reasons import ask_coordinator, explain_old_trackers, explain_priority
 from zlb.tracker import tracker_client
 from zlb.tracker.hit_reader import HitReader
 from zlb.tracker.tracker_client import Trackers, TrackersRefuse
@@ -89,10 +91,16 @@ def fetch_request(trackers: Trackers, job: JobId) -> SearchRequest:
 class TrackedSearch(OpenSearch):
     """A job that outlives this process. It also continues while no tracker answers, so polling does too.
 
-    For a job that was submitted earlier, pass the result of `fetch_request` and do not call `submit`.
+    For a job that was submitted earlier, pass the result of `fetch_request` and do not call `submit`. `ask_keeper`
+    says why a held search waits.
     """
 
-    def __init__(self, request: SearchRequest, trackers: Trackers | None = None) -> None:
+    def __init__(
+        self,
+        request: SearchRequest,
+        trackers: Trackers | None = None,
+        ask_keeper: Callable[[JobLine], str] | None = None,
+    ) -> None:
         if request.certificate is not None and not request.options.certified:
             raise TrackersRefuse(Denied.NO_EVIDENCE, request.job.id)
         super().__init__(request)
@@ -104,6 +112,7 @@ class TrackedSearch(OpenSearch):
         self.line: JobLine | None = None
         """The result of the last poll."""
         self._job = request.job.id
+        self._ask_keeper = ask_keeper
         self._notes = SearchNotes(request.target.state_dir)
         self._hits = HitReader(self._job)
         self._delivered: list[Hit] = []
@@ -147,6 +156,10 @@ class TrackedSearch(OpenSearch):
                 raise tracker_client.TrackersUnreachable(str(error), error.exit_code) from None
             raise
         self._notes.write(replace(SearchNote.describe(self.request), cluster=self.trackers.cluster_id))
+
+    def confirm_start(self) -> list[str]:
+        """After `submit`, wait until the user may leave. Return lines that say what else the job depends on."""
+        return []
 
     def run(self, on_event: Listener, stop: StopToken) -> JobEnded:
         stop.on_request(self.leave)
@@ -279,15 +292,16 @@ class TrackedSearch(OpenSearch):
             self._ask_after_ns = ASK_NS
             self._coordinators_reason = ""
         still_ns = time.monotonic_ns() - self._moved_at
+        if is_held(line.kernel):
+            return self._explain_held(line, still_ns)
         if still_ns < WAITS_NS:
             return ""
         if why := explain_priority(self.trackers, line):
             return why
         if not line.coordinator:
             return UNCLAIMED
-        if still_ns >= self._ask_after_ns:
+        if self._is_time_to_ask(still_ns):
             self._coordinators_reason = ask_coordinator(self.trackers, line)
-            self._ask_after_ns = still_ns + min(still_ns // 2, STUCK_NS)
         if self._coordinators_reason:
             return self._coordinators_reason
         family, _, task = line.kernel.partition(":")
@@ -300,6 +314,19 @@ class TrackedSearch(OpenSearch):
                 f"no result for over a minute: can other peers reach {line.coordinator}? Run zlb doctor there"
             )
         return ""
+
+    def _explain_held(self, line: JobLine, still_ns: int) -> str:
+        if line.status is Status.PAUSED and (why := explain_old_trackers(self.trackers)):
+            return f"it {why}"
+        if self._ask_keeper and self._is_time_to_ask(still_ns):
+            self._coordinators_reason = self._ask_keeper(line)
+        return self._coordinators_reason
+
+    def _is_time_to_ask(self, still_ns: int) -> bool:
+        if still_ns < self._ask_after_ns:
+            return False
+        self._ask_after_ns = still_ns + min(still_ns // 2, STUCK_NS)
+        return True
 
     def _report_accused(self, accused: tuple[Accusation, ...], on_event: Listener) -> None:
         for accusation in accused:

@@ -17,6 +17,7 @@ from zlb.nodes.wait_inquiry import WaitInquiry
 from zlb.protocols.tracker.commands import Status
 from zlb.protocols.tracker.queries import JobLine
 from zlb.tracker.tracker_client import Trackers
+from zlb.wire.capabilities import Capability
 
 NO_COORDINATOR = "waiting for a coordinator: start a peer that accepts connections and is not a volunteer"
 
@@ -27,6 +28,14 @@ def explain_priority(trackers: Trackers, line: JobLine) -> str:
         if other.status is Status.RUNNING and other.priority > line.priority:
             return f"waits for {other.job}, which has priority {other.priority}"
     return ""
+
+
+def explain_old_trackers(trackers: Trackers) -> str:
+    """Return why these trackers run no held search; empty if they do. They must have answered something."""
+    lacking = trackers.list_lacking(Capability.HELD_SEARCHES)
+    if not lacking:
+        return ""
+    return f"needs zlb 0.13.0 or newer on its trackers, but {humanize.text(', '.join(lacking))}: upgrade zlb there"
 
 
 def ask_coordinator(trackers: Trackers, line: JobLine) -> str:

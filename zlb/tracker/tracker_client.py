@@ -31,6 +31,7 @@ from zlb.protocols.tracker import admin, commands, queries
 from zlb.protocols.tracker.client import SILENCE
 from zlb.protocols.tracker.commands import CANCELLING, Denied, Status, Steer
 from zlb.tracker.known_clusters import ClusterRecorder
+from zlb.wire.capabilities import Capability
 from zlb.wire.tracker_messages import AskKind, AskOutcome
 
 if TYPE_CHECKING:
@@ -155,6 +156,18 @@ class Trackers:
     def cluster_id(self) -> str:
         """The id of the cluster that is asked; empty before one has answered. A restore changes it."""
         return self._client.tracker_client.cluster.id
+
+    @property
+    def history(self) -> str:
+        """`cluster_id`, behind the ids that the cluster had before it was restored."""
+        return self._client.tracker_client.cluster.history
+
+    def list_lacking(self, capability: Capability) -> list[str]:
+        """Return the linked trackers that lack it, each with its release. Ask something first."""
+        links = self._client.neighbours
+        nodes = [node for node in self._client.tracker_client.trackers if links.is_linked(node)]
+        lacking = [node for node in nodes if not links.supports(node, capability)]
+        return [f"{node} runs {links.software_of(node).release}" for node in lacking]
 
     @property
     def is_replaced(self) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeVar
 
@@ -33,7 +33,7 @@ class RunLink:
     """A client that reads and controls jobs with a journal. Use it from one event loop."""
 
     def __init__(self, target: GridTarget) -> None:
-        self.summaries: Sequence[JobSummary] = ()
+        self.summaries: list[JobSummary] = []
         """The answer of the last `poll`. Those of this machine's own jobs name their items."""
         self.uncollected: frozenset[str] = frozenset()
         self._folders = target.state_dir / JOBS
@@ -66,6 +66,7 @@ class RunLink:
         try:
             listing = await in_daemon_thread(lambda: self._catalog.list_runs(with_reported=False))
             self.summaries = [entry.summary for entry in listing.entries if entry.summary]
+            self.summaries += listing.holders
             self.uncollected = frozenset(entry.job for entry in listing.entries if entry.is_uncollected)
         except OSError as error:
             log.warning("cannot list maps and commands: %s", error)

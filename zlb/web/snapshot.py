@@ -10,6 +10,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
+from zlb.api.held.keeper import explain_holder
 from zlb.api.status_fields import (
     format_time,
     host_fields,
@@ -22,6 +23,7 @@ from zlb.api.status_fields import (
 )
 from zlb.core import humanize
 from zlb.core.call_progress import CallProgress, summarize_command_failure, summarize_traceback
+from zlb.core.held_searches import is_held
 from zlb.core.ids import BROWSER_PREFIX, NodeId, find_machine
 from zlb.core.job_summary import JobSummary
 from zlb.core.limits import CREDITED_TOLD_MAX, HIT_DIGEST_BYTES, NO_PROGRESS_NS, SECOND, STATUS_HITS_MAX
@@ -353,15 +355,16 @@ class SnapshotBuilder:
                     line, coordinator=coordinator, recomputed=status.recomputed, detail=status.detail
                 )
             known[job] = line, search.hits[-STATUS_HITS_MAX:], search.goal, True
+        holders = {summary.progress.search: summary for summary in runs if summary.progress.is_held}
         for line in tracked.jobs:
             goal = tracked.goals.get(line.job, JobGoal())
-            explained = _add_wait_reason(line, seen)
+            explained = _add_wait_reason(line, seen, holders.get(line.job))
             known[line.job] = explained, tracked.hits.get((line.job, line.hits), ()), goal, True
         rows = [(entry[0].submitted_wall_ns, self._describe_job(seen, *entry)) for entry in known.values()]
         # Each runner of a detached job reports as a program of its own. Only the latest one counts.
         by_age = sorted(seen.programs, key=lambda job: (job.line.status in OPEN, job.line.elapsed_ns))
-        reports = {job.line.job: job for job in by_age}
-        for summary in runs:
+        reports = {job.line.job: job for job in by_age if not job.progress.is_held}
+        for summary in (summary for summary in runs if not summary.progress.is_held):
             row = self._describe_run(hide_items(summary), reports.pop(summary.job, None), is_managed=True)
             rows.append((summary.progress.began_wall_ns, row))
         for report in reports.values():
@@ -527,10 +530,12 @@ def _list_trackers(tracked: TrackerPoll) -> list[Row]:
     return rows
 
 
-def _add_wait_reason(line: JobLine, seen: Observation) -> JobLine:
+def _add_wait_reason(line: JobLine, seen: Observation, holder: JobSummary | None) -> JobLine:
     """Trackers do not know why a search makes no progress, but its coordinator reports that."""
     if line.status is not Status.RUNNING:
         return line
+    if is_held(line.kernel) and line.elapsed_ns >= NO_PROGRESS_NS:
+        return replace(line, detail=explain_holder(line, holder))
     if line.job in seen.jobs:
         return replace(line, detail=seen.jobs[line.job].status.detail)
     if not line.coordinator and line.elapsed_ns >= NO_PROGRESS_NS:

@@ -29,6 +29,7 @@ class Capability(StrEnum):
     CALLS = "calls"
     EVICT_BY_END = "evict-by-end"
     FEED_NAMES = "feed-names"
+    HELD_SEARCHES = "held-searches"
     JOBS = "jobs"
     KEEP_ALIVE = "keep-alive"
     LARGE_CERTIFICATES = "large-certificates"

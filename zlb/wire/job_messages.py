@@ -113,6 +113,7 @@ class KeeperOffer(Struct, array_like=True, frozen=True, gc=False):
     knows_alternatives: bool = False
     """Whether it matches a label such as `a|b`. An older keeper would wait for a peer of that name."""
     knows_standby: bool = False
+    holds_searches: bool = False
 
 
 class JobRequest(Message, frozen=True):

@@ -26,13 +26,15 @@ from zlb.api.catalog.handles import (
 )
 from zlb.api.catalog.listing import CatalogEntry, JobListing, Silence
 from zlb.api.catalog.tracker_source import TrackerSource
+from zlb.api.held.keeper import SearchKeeper
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import Unreachable
+from zlb.core.held_searches import is_held, name_search
 from zlb.core.job_phase import Waiting
 from zlb.drivers.random_names import ALPHABET, RUN_PREFIX
 from zlb.jobs.control import explain_revocation
-from zlb.jobs.folder import JOB_ID, JobFolder, list_jobs_of
+from zlb.jobs.folder import JOB_ID, JobFolder, list_folders, list_jobs_of
 from zlb.jobs.views.local_run import CheckpointRunView
 from zlb.jobs.views.lookup import JobFinder, KeptRunView, ListedRun
 from zlb.search.search_notes import SearchNotes
@@ -73,8 +75,23 @@ class Catalog:
         self.close()
 
     def close(self) -> None:
+        if self.trackers.is_asked:
+            self._release_ended()
         self.finder.close()
         self.trackers.close()
+
+    def _release_ended(self) -> None:
+        """Delete this machine's folders of the held searches that it has seen to end."""
+        for folder in list_folders(self._state_dir):
+            search = name_search(folder.job)
+            try:
+                if self._notes.has_ended(search) and (keeper := self._open_keeper(search)).find_folder():
+                    keeper.release()
+            except (OSError, ZlbError) as error:
+                log.warning("cannot delete the folder of %s: %s", search, error)
+
+    def _open_keeper(self, search: str) -> SearchKeeper:
+        return SearchKeeper(search, self._state_dir, self.finder)
 
     def list_jobs(self) -> JobListing:
         notes = self._notes.list_open()
@@ -94,18 +111,21 @@ class Catalog:
 
     def list_runs(self, with_reported: bool = True) -> JobListing:
         """List only maps and commands. `with_reported` includes those that only their programs report."""
-        runs = self.finder.list_jobs(with_reported)
+        listed = self.finder.list_jobs(with_reported)
+        runs = [run for run in listed if not run.summary.progress.is_held]
+        holders = [run.summary for run in listed if run.summary.progress.is_held and not run.is_stale]
         silences = [_describe_silent_keeper(run) for run in runs if run.is_stale and run.summary.is_open]
         # A tracker may well have no peer, and its own silence is named already.
         if self.finder.peers and not (self.finder.has_answers or self.trackers.is_asked):
             error = Unreachable("no peer answers, so the jobs of other machines are missing")
             silences.append(Silence("peers", error, may_hide_own=False))
-        return JobListing([_describe_listed(run) for run in runs], silences)
+        return JobListing([_describe_listed(run) for run in runs], silences, holders)
 
     def find(self, text: str | None, purpose: Purpose = "read") -> JobHandle:
         """Return the job with this id, checkpoint file or name, in that order. Without `text`, return the default."""
         if text is None:
-            listing = self.list_runs() if purpose in choice.FOR_RUNS else self.list_jobs()
+            may_be_search = purpose not in choice.FOR_RUNS or (purpose == "retry" and self._has_held_search())
+            listing = self.list_jobs() if may_be_search else self.list_runs()
             entry = choice.choose_default(listing, purpose)
             _warn_if_foreign(entry)
             return self.open(entry.job)
@@ -122,14 +142,21 @@ class Catalog:
             return self.open(text)
         raise _explain_unknown(text, listing)
 
+    def _has_held_search(self) -> bool:
+        return any(is_held(note.kernel) for note in self._notes.list_open())
+
     def open(self, job: str) -> JobHandle:
         """Return the job with this id. Whether trackers have such a search shows only when they are asked."""
+        if JOB_ID.fullmatch(job) and self._notes.has_open(
+            search := name_search(job)
+        ):  # a keeper's log has this id
+            job = search if self._open_keeper(search).find_folder() else job
         if RUN_ID.fullmatch(job):
             return self.open_run(job)
         note = next((note for note in self._notes.list_open() if note.job == job), None)
         if note is not None and not note.trackers:
             return DirectHandle(note)
-        return self.trackers.find(job, note)
+        return self.trackers.find(job, note, self._open_keeper(job))
 
     def open_run(self, job: str) -> RunHandle:
         return RunHandle(job, self.finder.find(job))

@@ -11,13 +11,14 @@ from typing import Literal
 
 from zlb.api.catalog.listing import CatalogEntry, JobListing
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.held_searches import is_held
 from zlb.core.job_phase import Cancelled, Stopping
 
 Purpose = Literal["read", "collect", "logs", "steer", "retry", "forget"]
 """`read` is for status, and `collect` for wait and result. `steer` is for cancel, pause, resume and priority."""
 READING: tuple[Purpose, ...] = "read", "collect", "logs"
 FOR_RUNS: tuple[Purpose, ...] = "logs", "retry"
-"""Searches keep no journal, and repeat failed work by themselves."""
+"""Searches keep no journal, and repeat failed work by themselves. Only a held one has a grant to renew."""
 NAMED_MAX = 10
 NEVER_DEFAULT = "another account's or another member's job is never the default"
 
@@ -28,7 +29,7 @@ class IncompleteList(ZlbError):
 
 def choose_default(listing: JobListing, purpose: Purpose) -> CatalogEntry:
     """Return the job that a command without JOB acts on. Raise `ZlbError`."""
-    entries = [entry for entry in listing.entries if entry.summary or purpose not in FOR_RUNS]
+    entries = [entry for entry in listing.entries if _suits(entry, purpose)]
     for silence in listing.silences:
         is_relevant = silence.source != "trackers" or purpose not in FOR_RUNS
         if is_relevant and silence.may_hide_own:
@@ -44,6 +45,12 @@ def choose_default(listing: JobListing, purpose: Purpose) -> CatalogEntry:
     if purpose in FOR_RUNS:
         raise ZlbError("no map or zlb run has been recorded on this machine yet", ExitCode.FAILED)
     raise ZlbError("there is no job yet", ExitCode.FAILED)
+
+
+def _suits(entry: CatalogEntry, purpose: Purpose) -> bool:
+    if entry.summary or purpose not in FOR_RUNS:
+        return True
+    return purpose == "retry" and entry.is_open and is_held(entry.line.kernel)
 
 
 def choose_named(listing: JobListing, name: str, purpose: Purpose) -> CatalogEntry | None:

@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from zlb.api.catalog.listing import CatalogEntry
+from zlb.api.held.keeper import SearchKeeper
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
+from zlb.core.held_searches import is_held
 from zlb.core.ids import JobId
 from zlb.core.job_summary import Attempt, JobAction, JobSummary
 from zlb.core.limits import NO_PROGRESS_NS, PRIORITY_DEFAULT
@@ -202,8 +204,11 @@ class TrackedHandle(JobHandle):
         connect: Callable[[Endpoints], Trackers],
         notes: SearchNotes,
         is_expected: bool,
+        keeper: SearchKeeper,
     ) -> None:
         super().__init__(job)
+        self.keeper = keeper
+        """Of use only if it is a held search."""
         self.trackers = trackers
         self.connect = partial(connect, trackers)
         self._notes = notes
@@ -223,6 +228,8 @@ class TrackedHandle(JobHandle):
         from zlb.search.wait_reasons import NO_COORDINATOR, ask_coordinator, explain_priority
 
         line = entry.line
+        if is_held(line.kernel) and entry.is_open:
+            return CatalogEntry(replace(line, detail=self._explain_held(line)), is_tracked=True)
         if line.status is not Status.RUNNING or line.elapsed_ns < NO_PROGRESS_NS:
             return entry
         trackers = self.connect()
@@ -231,6 +238,20 @@ class TrackedHandle(JobHandle):
             return entry
         why = explain_priority(trackers, line) or why
         return CatalogEntry(replace(line, detail=why), is_tracked=True)
+
+    def _explain_held(self, line: queries.JobLine) -> str:
+        if line.status is Status.RUNNING:
+            return self.keeper.explain_wait(line)
+        return self._explain_old_trackers() or line.detail
+
+    def _explain_old_trackers(self) -> str:
+        from zlb.search.wait_reasons import explain_old_trackers
+
+        why = explain_old_trackers(self.connect())
+        return why and f"it {why}"
+
+    def _is_held(self) -> bool:
+        return is_held(self.connect().ask(queries.DescribeJob(self.job)).kernel)
 
     def fetch_request(self) -> SearchRequest:
         """Return the search as it was submitted."""
@@ -267,18 +288,37 @@ class TrackedHandle(JobHandle):
             case "cancel":
                 self.connect().cancel(self.job)
                 self._notes.mark_ended(self.job)
+                if self._is_held():
+                    self.keeper.release()
             case "pause":
                 self.connect().tell(commands.Steer(self.job, Status.PAUSED), once=True)
             case "resume":
+                if self._is_held() and (why := self._explain_old_trackers()):
+                    raise ZlbError(f"{self.job} stays paused, because {why}", ExitCode.FAILED)
                 self.connect().tell(commands.Steer(self.job, Status.RUNNING), once=True)
             case "retry":
-                why = "which repeats failed work by itself: submit it again"
-                raise ZlbError(f"{self.job} is a search, {why}", ExitCode.USAGE)
+                self._retry()
             case "forget":
                 self._forget()
 
     def prioritise(self, priority: int) -> None:
+        if self._is_held():
+            why = "peers share their slots equally among calls. To let others go first, use zlb pause"
+            raise ZlbError(
+                f"{self.job} has no priority, because its slices are calls, and {why}", ExitCode.USAGE
+            )
         self.connect().tell(commands.Prioritise(self.job, priority), once=True)
+
+    def _retry(self) -> None:
+        try:
+            entry = self.read_entry()
+            is_retried = entry.is_open and is_held(entry.line.kernel)
+        except ZlbError:  # a grant can be renewed while the trackers are down
+            is_retried = self.keeper.find_folder() is not None
+        if not is_retried:
+            why = "which repeats failed work by itself: submit it again"
+            raise ZlbError(f"{self.job} is a search, {why}", ExitCode.USAGE)
+        self.keeper.retry()
 
     def _forget(self) -> None:
         """Stop expecting a search whose trackers are gone. While they answer, it is theirs to drop."""
@@ -291,6 +331,7 @@ class TrackedHandle(JobHandle):
             is_open = False
         if is_open:
             raise ZlbError(f"{self.job} is open: end it with zlb cancel {self.job}", ExitCode.USAGE)
+        self.keeper.give_up()
         self._notes.remove(self.job)
 
 

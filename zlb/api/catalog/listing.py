@@ -74,3 +74,5 @@ class JobListing(NamedTuple):
     entries: Sequence[CatalogEntry]
     """The oldest first."""
     silences: Sequence[Silence] = ()
+    holders: Sequence[JobSummary] = ()
+    """What keepers say about held searches, which are no jobs of their own."""

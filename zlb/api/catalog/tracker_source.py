@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from zlb.api.catalog.handles import TrackedHandle, describe_note, is_outage
 from zlb.api.catalog.listing import CatalogEntry, JobListing, Silence
+from zlb.api.held.keeper import SearchKeeper
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.membership.own_nodes import identify_grid
@@ -77,10 +78,10 @@ class TrackerSource:
             self._clients[endpoints] = self._stack.enter_context(trackers)
         return self._clients[endpoints]
 
-    def find(self, job: str, note: SearchNote | None) -> TrackedHandle:
+    def find(self, job: str, note: SearchNote | None, keeper: SearchKeeper) -> TrackedHandle:
         endpoints = self._locate(note) if note else self.usual
         is_expected = note is not None or bool(self.found.own or self.find_running())
-        return TrackedHandle(job, endpoints, self.connect, self._notes, is_expected)
+        return TrackedHandle(job, endpoints, self.connect, self._notes, is_expected, keeper)
 
     def list_jobs(self, notes: Sequence[SearchNote]) -> JobListing:
         """`notes` are those of open searches at trackers. They must be read before the trackers are asked."""

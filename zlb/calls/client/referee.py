@@ -53,6 +53,8 @@ class Referee:
         """Machines, as `find_machine` names them. They include those that only this program has excluded."""
         self.save_ban: Callable[[Ban], None] = partial(save_ban, state.path)
         """May raise `ZlbError`. A keeper replaces it, because its bans are those of the job's submitter."""
+        self.on_caught: Callable[[str], None] | None = None
+        """If set, it gets each node that would be banned, which is then only excluded. A held search sets it."""
         self._guests: dict[str, str] = {}
         """The address of each machine that is only a guest, and so can make any number of keys."""
         self.lock = threading.RLock()
@@ -136,6 +138,10 @@ class Referee:
 
     def ban(self, node: str, why: str) -> None:
         """Stop using a machine, in this program and in later ones."""
+        if self.on_caught is not None:
+            self.on_caught(node)
+            self.exclude(node, why)
+            return
         remedy = f"If the result depends on the machine, lift the ban: zlb grid unban {shlex.quote(node)}"
         if not self._stop_using(node, f"is banned: {why}. {remedy}"):
             return

@@ -66,7 +66,7 @@ def jobs(ctx: click.Context, open: bool, tracker: Endpoints, json: bool) -> None
     from zlb.cli.output import tables
 
     with open_catalog() as catalog:
-        entries, silences = catalog.list_jobs()
+        entries, silences, _ = catalog.list_jobs()
     # The jobs of a silent keeper are all in the list, but trackers may have more.
     missing = [silence for silence in silences if silence.source == "trackers" and silence.may_hide_own]
     if missing and not entries:
@@ -265,7 +265,7 @@ def _follow(ctx: click.Context, handle: JobHandle, deadline: float | None) -> Ex
     if deadline is not None:
         request = request._replace(timeout_ns=max(0, round((deadline - time.monotonic()) * SECOND)))
     output = OutputOptions(*(ctx.params[name] for name in ("json", "progress", "quiet", "verbose")))
-    return tracked_job.wait(TrackedSearch(request, search.connect()), output)
+    return tracked_job.wait(TrackedSearch(request, search.connect(), search.keeper.explain_wait), output)
 
 
 def _collect(ctx: click.Context, run: RunHandle, waits: bool, deadline: float | None) -> ExitCode:

@@ -91,6 +91,8 @@ def retry(job: str | None, keeper: str | None, tracker: tuple[Endpoint, ...], js
     """Run the items of a detached job again that have failed, or were cancelled.
 
     They run with the command and the files that were submitted. After a change to those, submit the job again.
+
+    For a detached search with a kernel file, renew its keeper's grant, and continue it if it has stopped.
     """
     if keeper is None:
         control(job, "retry", json)

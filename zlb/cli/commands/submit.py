@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 import click
 
+from zlb.calls.packing.resources import STANDBY_VARIABLE
 from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options import hash_on, search_request
@@ -187,6 +188,8 @@ def _place(request: SearchRequest, flags: SubmitFlags, already_ignored: list[str
         ignored.append("--simd has no effect on the peers that run this search; give it to zlb peer")
     if flags.volunteers and not (flags.file_kernel and placed.target.endpoints):
         ignored.append("--volunteers has no effect: this search sends no kernel file to a grid")
+    if flags.is_held and os.environ.get(STANDBY_VARIABLE) == "1":
+        ignored.append(f"ignoring {STANDBY_VARIABLE}: a search has no standby")
     return _Placement(placed, ignored, [target_note, verification_note])
 
 
@@ -209,7 +212,7 @@ def _attach_hardware(ctx: click.Context, request: SearchRequest) -> SearchReques
 
 def _run(ctx: click.Context, request: SearchRequest, flags: SubmitFlags) -> ExitCode:
     """Search, and if the target is unreachable, search once more on its substitute."""
-    if request.has_users_kernel:
+    if request.has_users_kernel and not flags.is_held:
         request = _attach_calls(request, flags)
     try:
         return _search(request, flags)
@@ -321,7 +324,7 @@ def _print_plan(ctx: click.Context, request: SearchRequest, flags: SubmitFlags) 
 
 def _search(request: SearchRequest, flags: SubmitFlags) -> ExitCode:
     try:
-        search = open_search(request)
+        search = _open_held(request, flags) if flags.is_held else open_search(request)
     except ZlbError:  # a `CheckpointError` is a `ValueError` too
         raise
     except ValueError as error:
@@ -332,6 +335,12 @@ def _search(request: SearchRequest, flags: SubmitFlags) -> ExitCode:
         from zlb.cli.commands import tracked_job
 
         return tracked_job.submit(cast("TrackedSearch", search), flags.output, flags.detach)
+
+
+def _open_held(request: SearchRequest, flags: SubmitFlags) -> TrackedSearch:
+    from zlb.api.held.submission import HeldSubmission
+
+    return HeldSubmission(request, flags.volunteers)
 
 
 def _show_direct(search: DirectSearch, output: shared.OutputOptions) -> ExitCode:

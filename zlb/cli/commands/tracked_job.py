@@ -36,6 +36,8 @@ def submit(search: TrackedSearch, output: OutputOptions, detach: bool) -> ExitCo
             _submit(search)
             if detach and not output.json:  # before anything else can fail: the job is durable now
                 report.screen.write(job)
+            for line in search.confirm_start():
+                report.inform(line)
             peers = search.count_peers(state)
             if peers == 0:
                 start = suggest("peer", *(("--tracker", target.trackers[0]) if target.is_named else ()))

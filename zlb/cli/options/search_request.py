@@ -40,10 +40,8 @@ _NBITS_TARGET_BYTES = 32
 _HASH_FLAGS = (*_GOALS, "match", "encoding", "mask", "then", "prefix", "suffix")
 _TRACKER_FLAGS = ("detach", "priority", "deadline")
 _FILE_CONFLICTS = {
-    "detach": "the search ends with this command. Run it under nohup or tmux with --checkpoint FILE, "
-    "or install the kernel on the peers (docs/guides/writing-kernels.md)",
-    "priority": "only trackers schedule jobs, and they take only installed kernels",
-    "deadline": "use --timeout",
+    "priority": "peers share their slots equally among the calls that search it",
+    "deadline": "use --timeout, or add --detach",
 }
 
 
@@ -59,12 +57,19 @@ def load_kernel_file(flags: SubmitFlags) -> None:
         flags.file_kernel = load_file_kernel(flags.algo)
     if flags.file_kernel is not None:
         for name, why in _FILE_CONFLICTS.items():
-            if name in flags.typed:
+            if name in flags.typed and name not in _list_tracker_flags(flags):
                 raise click.UsageError(f"--{name} and a kernel file cannot be combined: {why}")
         if flags.certificate is not None:
             raise click.UsageError("--certificate needs an installed kernel, which zlb verify can load")
     elif "volunteers" in flags.typed:
         raise click.UsageError("--volunteers is for a kernel file: other searches use volunteers anyway")
+
+
+def _list_tracker_flags(flags: SubmitFlags) -> tuple[str, ...]:
+    """Return the options for trackers that this search can have."""
+    if flags.file_kernel is None:
+        return _TRACKER_FLAGS
+    return ("detach", "deadline") if flags.is_held else ()
 
 
 def needs_tracker(flags: SubmitFlags) -> bool:
@@ -76,14 +81,16 @@ def drop_tracker_options(flags: SubmitFlags, target: GridTarget) -> list[str]:
 
     Raise `click.UsageError` if the command line asks for such a thing.
     """
-    if flags.checkpoint is not None and flags.file_kernel is None:
+    usable = _list_tracker_flags(flags)
+    if flags.checkpoint is not None and usable:
         _refuse_checkpoint_at_trackers(flags, target)
-    ignored: dict[str, str] = {}
-    if flags.file_kernel is not None:
-        of_trackers = [name for name in _TRACKER_FLAGS if name in flags.from_environment]
-        ignored = dict.fromkeys(of_trackers, "trackers do not keep the search of a kernel file")
-    elif not target.trackers:
-        for name in _TRACKER_FLAGS:
+    ignored = {
+        name: _FILE_CONFLICTS["priority"] if name == "priority" else "a kernel file needs --detach itself"
+        for name in _TRACKER_FLAGS
+        if name in flags.from_environment and name not in usable
+    }
+    if not target.trackers:
+        for name in usable:
             if name in flags.typed:
                 remedy = "start one with zlb-tracker, or add some with zlb grid add --tracker HOST..."
                 found = "" if target.is_named else f", because none was found: {remedy}"
@@ -196,6 +203,11 @@ def place_request(
     if method is Method.QUORUM and not request.target.endpoints:
         where = "a local search" if request.target.engine is None else "an engine"
         raise click.UsageError(f"--verify {text} needs --peer or --tracker: {where} has no second peer")
+    if flags.is_held and method is Method.SHARES and request.can_verify(method):
+        why = "the keeper of a detached kernel file checks no samples"
+        if is_explicit:
+            raise click.UsageError(f"--verify {text}: {why}; use --verify quorum:2 to search on two peers")
+        return request, f"note: {why}. To have two peers search everything: --verify quorum:2"
     if flags.file_kernel is not None and (method is Method.SPOT or not is_explicit):
         return _choose_file_verification(request, flags), ""
     if request.can_verify(method):

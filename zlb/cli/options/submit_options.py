@@ -296,6 +296,11 @@ class SubmitFlags(shared.Flags):
         return OutputOptions(self.json, self.progress, self.quiet, self.verbose)
 
     @property
+    def is_held(self) -> bool:
+        """Whether a kernel file is detached. `ZLB_DETACH` does not count, because scripts rely on getting its hits."""
+        return self.file_kernel is not None and "detach" in self.typed and self.detach
+
+    @property
     def search_options(self) -> SearchOptions:
         chunk_ns, chunk_count = self.chunk or (0, 0)
         return SearchOptions(

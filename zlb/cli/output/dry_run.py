@@ -15,6 +15,7 @@ from zlb.cli.output.odds import chance, chance_of_none
 from zlb.core import humanize
 from zlb.core.config import CoordinatorConfig, Method, Scheme
 from zlb.core.errors import ZlbError
+from zlb.core.held_searches import is_held
 from zlb.core.limits import SECOND
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.search.coordinator.chunk_size import ChunkSizer
@@ -217,7 +218,7 @@ def _size(request: SearchRequest) -> str:
 
 def kernel_rows(request: SearchRequest) -> list[tuple[str, str]]:
     """What wins; of a kernel that is none of ours only its parameters are known, and what it expects."""
-    if request.kernel is None:
+    if request.kernel is None and not is_held(request.job.kernel):
         return [("kernel", f"{request.job.kernel}, which is not known here")]
     if request.hashes:
         match = "" if request.match is None else f", match {request.match}"

@@ -10,6 +10,7 @@ from zlb.api.status_fields import format_submitted, job_fields, roster_fields, s
 from zlb.cli.options.command import as_json
 from zlb.cli.output.dry_run import kernel_rows, seen_fields, stop_words
 from zlb.core import humanize
+from zlb.core.held_searches import is_held
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.core.machine_names import name_nodes
@@ -55,7 +56,7 @@ def _job_row(entry: CatalogEntry) -> tuple[str, ...]:
     line = entry.line
     done = humanize.share(line.done, line.size) if line.size else humanize.number(line.done)
     hits = humanize.number(line.hits) if entry.summary is None or entry.summary.progress.search else ""
-    priority = str(line.priority) if entry.is_tracked else ""
+    priority = str(line.priority) if entry.is_tracked and not is_held(line.kernel) else ""
     if entry.is_stale and entry.is_tracked:  # only the trackers know these
         done = hits = priority = ""
     machine = humanize.text(humanize.shorten(line.coordinator))
@@ -147,9 +148,10 @@ def job_lines(line: JobLine, request: SearchRequest | None) -> list[str]:
     now_ns = time.time_ns()
     hits = humanize.count(line.hits, "hit")
     detail = f" ({humanize.text(line.detail)})" if line.detail else ""
+    priority = f", priority {line.priority}" if request and not is_held(line.kernel) else ""
     rows = [
         ("job", ", ".join(filter(None, [line.job, humanize.text(line.name)]))),
-        ("status", f"{line.status.value}{detail}" + (f", priority {line.priority}" if request else "")),
+        ("status", f"{line.status.value}{detail}{priority}"),
     ]
     if request is None:
         rows.append(("kernel", humanize.text(line.kernel)))
@@ -161,7 +163,9 @@ def job_lines(line: JobLine, request: SearchRequest | None) -> list[str]:
     rows.append(("done", done))
     if request is not None:
         rows.append(("tested", f"{line.tested} integers, about {line.recomputed} of them twice"))
-    if request is not None and line.status in OPEN:
+    if request is not None and is_held(line.kernel):
+        rows.append(("keeper", humanize.text(request.options.keeper) or "unknown"))
+    elif request is not None and line.status in OPEN:
         who = (
             f"coordinated by {humanize.shorten(line.coordinator)}, epoch {line.epoch}"
             if line.coordinator

@@ -61,7 +61,8 @@ NO_BANS: Bans = MappingProxyType({})
 
 def choose_programs(seen: Observation) -> list[ProgramJob]:
     """Return the jobs of programs that are open, after those that ended last."""
-    jobs = sorted(seen.programs, key=lambda job: job.line.submitted_wall_ns + job.line.elapsed_ns)
+    shown = [job for job in seen.programs if not job.progress.is_held]
+    jobs = sorted(shown, key=lambda job: job.line.submitted_wall_ns + job.line.elapsed_ns)
     ended = [job for job in jobs if job.line.status not in OPEN]
     running = [job for job in jobs if job.line.status in OPEN]
     return ended[-ENDED_PROGRAMS_SHOWN:] + sorted(running, key=lambda job: job.line.submitted_wall_ns)

@@ -342,6 +342,7 @@ class KeeperService:
             self._list_linked(),
             knows_alternatives=True,
             knows_standby=True,
+            holds_searches=True,
         )
 
     def _list_linked(self) -> tuple[str, ...] | None:

@@ -110,6 +110,9 @@ class RunRules(Record):
     numbers_slots: bool = False
     withheld: tuple[str, ...] = ()
     """Of the `CheckRule`."""
+    cluster: str = ""
+    trackers: tuple[str, ...] = ()
+    """For a held search: the id of its trackers' cluster, and their endpoints as far as those hold on the keeper."""
 
     @classmethod
     def describe(cls, plan: MapPlan, uses_volunteers: bool, check: CheckRule) -> RunRules:

@@ -68,6 +68,7 @@ class _Offers:
         project: ProjectParts | None,
         labels: tuple[str, ...],
         has_standby: bool,
+        is_search: bool,
     ) -> None:
         replies = peers.ask_each(peers.discover(), AskToKeep(key, CURRENT.python, FORMAT.version))
         self.all = {
@@ -75,9 +76,8 @@ class _Offers:
             for node, reply in replies.items()
         }
         self.others = {node: offer for node, offer in self.all.items() if find_machine(node) != peers.machine}
-        self._refusals = explain_refusals(
-            self.others, project is not None, bool(project and project.others), labels, has_standby
-        )
+        needs = project is not None, bool(project and project.others), labels, has_standby, is_search
+        self._refusals = explain_refusals(self.others, *needs)
         self._routes = peers.list_direct_routes()
         self.ranks = {
             node: Rank(offer.stays_on, peers.is_owners_key(offer.key), True, offer.free_bytes)
@@ -85,7 +85,10 @@ class _Offers:
             if node not in self._refusals
         }
         own = [offer for node, offer in self.all.items() if node not in self.others]
-        self.stays_on_here = any(offer.stays_on and offer.host == read_host_name() for offer in own)
+        self.may_keep_here = not is_search or any(offer.holds_searches for offer in own)
+        """A search runs for so long that a peer has to restart its runner."""
+        stays_on = any(offer.stays_on and offer.host == read_host_name() for offer in own)
+        self.stays_on_here = stays_on and self.may_keep_here
 
     def name(self, node: NodeId) -> str:
         return humanize.text(self.all[node].host) or node.partition(".")[0]
@@ -107,6 +110,7 @@ def choose_keeper(
     project: ProjectParts | None = None,
     labels: tuple[str, ...] = (),
     has_standby: bool = False,
+    is_search: bool = False,
 ) -> KeeperChoice:
     """`name` is a host name, or the name of a machine in the grid. Raise `ZlbError`."""
     here = read_host_name()
@@ -125,7 +129,7 @@ def choose_keeper(
     from zlb.membership.host_routes import warn_of_down_hosts
 
     with JobPeers(target.endpoints, target.state_dir) as peers:
-        offers = _Offers(peers, own_key(target.state_dir).public, project, labels, has_standby)
+        offers = _Offers(peers, own_key(target.state_dir).public, project, labels, has_standby, is_search)
         may_lack_python = peers.list_pythons() not in (set(), {CURRENT.python})
     warn_of_down_hosts(target.state_dir, offers.all)
     has_peers = target.is_named or bool(offers.all)
@@ -164,6 +168,11 @@ def refuse_standby(why: str) -> ZlbError:
     if os.environ.get(STANDBY_VARIABLE) == "1":
         text += f". --no-standby or standby=False overrides {STANDBY_VARIABLE}"
     return ZlbError(text, ExitCode.USAGE)
+
+
+def refuse_search(reasons: str) -> ZlbError:
+    remedy = "Start zlb peer here, or on another machine of yours that stays on"
+    return Unreachable(f"no peer can keep the search ({reasons or 'none answers that could'}). {remedy}")
 
 
 def _choose_other(offers: _Offers) -> NodeId:
@@ -217,6 +226,10 @@ def check_claimed_name(grid: GridMembership, name: str, keeper: NamedMachine) ->
 def _choose_unnamed(offers: _Offers) -> NodeId | None:
     """Return None if this machine keeps the job."""
     node = choose_best(offers.ranks, offers.stays_on_here)
+    if node is None and not offers.may_keep_here:
+        if not offers.ranks:
+            raise refuse_search(offers.list_refusals(list(offers.others)))
+        node = max(offers.ranks, key=offers.ranks.__getitem__)
     if node is None:
         reasons = offers.list_refusals(list(offers.others))
         if not offers.ranks and (reasons or not offers.stays_on_here):

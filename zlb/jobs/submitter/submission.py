@@ -24,6 +24,7 @@ from zlb.core import humanize
 from zlb.core.call_progress import JobKind
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed
+from zlb.core.held_searches import name_folder
 from zlb.core.ids import find_machine
 from zlb.core.job_summary import JobSummary
 from zlb.core.software import PACKAGE_LIST, Wanted
@@ -64,7 +65,10 @@ log = logging.getLogger("zlb")
 
 
 class Submission:
-    """A map on its way to a keeper. `submit` must follow within the `with` block; otherwise nothing is left of it."""
+    """A map on its way to a keeper. `submit` must follow within the `with` block; otherwise nothing is left of it.
+
+    With the id of a held `search`, the map has no items. Its function is the kernel, which a peer starts to run.
+    """
 
     def __init__(
         self,
@@ -76,16 +80,20 @@ class Submission:
         labels: tuple[str, ...] = (),
         standby: bool | None = None,
         early_runner: EarlyRunner | None = None,
+        search: str = "",
     ) -> None:
         if target.engine is not None:
             raise ValueError("a job cannot be detached on an engine, which has no keeper")
         self._target = target
-        self.keeper = choose_keeper(target, keeper, project, labels, is_standby_wanted(standby))
+        self.keeper = choose_keeper(target, keeper, project, labels, is_standby_wanted(standby), bool(search))
         self._early_runner = early_runner
         if early_runner and self.keeper.node:
             early_runner.close()
         job = early_runner.folder.job if early_runner else ""
-        self._summary = describe_new_job(kind, "", keeper=self.keeper.host, given_name=name, job=job)
+        if search:
+            job = name_folder(search)
+        summary = describe_new_job(kind, "", keeper=self.keeper.host, given_name=name, job=job)
+        self._summary = replace(summary, progress=replace(summary.progress, search=search))
         self.folder = JobFolder.locate(target.state_dir, self._summary.job)
         self.is_local_only = not self.keeper.has_peers
         """Whether the calls run on this machine's cores."""
@@ -196,15 +204,16 @@ class Submission:
         if request.checkpoint:
             self._replaced = collect_for_writing(self._target.state_dir, request.checkpoint)
         warn_of_pending_files(self._target.state_dir, request.options.project)
+        is_held = self._summary.progress.is_held
         with self._explain_errors():
             self.folder.make()
             store_environment(self.folder)
             self._has_begun = True
             room = self._link.submit(keeper_disk.begin_job).result()
-            runner = nullcontext() if self.keeper.node else holding(self._prepare_runner())
+            runner = nullcontext() if self.keeper.node or is_held else holding(self._prepare_runner())
         key = b"" if self.is_local_only else own_key(self._target.state_dir).public
         upload = JobUpload(self._link, self._store_format, room, key, self._explain_errors)
-        if self.keeper.node and self._store_format >= PINS_FORMAT:
+        if self.keeper.node and self._store_format >= PINS_FORMAT and not is_held:
             release_expired(self.folder.state_dir)
             self._spare = SpareWriter(self.folder, upload)
         with runner, closing(upload), closing(Collected(self.folder, is_new=True)) as collected:

@@ -174,6 +174,9 @@ class JobFinder:
             return PairedRunView(self, folder)
         return KeptRunView(self, folder)
 
+    def pass_on_dismissals(self) -> None:
+        self._ask_all("")
+
     def _ask_all(self, job: str) -> dict[NodeId, JobReply]:
         replies = self.peers.ask_each(self.peers.discover(), ListRuns(job)) if self.peers else {}
         self.has_answers = bool(replies)

@@ -205,7 +205,7 @@ class BatchPlacer(Subcore):
             return NotRun(why)
         if options.needs_trust:  # the submitter can run it itself
             return NO_ELIGIBLE_PEER
-        if options.awaits_voter:
+        if options.awaited:
             return None
         is_outage = not peers.sessions and not peers.expelled
         if options.eligibility and not is_outage:

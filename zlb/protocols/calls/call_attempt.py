@@ -81,8 +81,8 @@ class Eligibility(NamedTuple):
     avoided: frozenset[str]
     """Machines, as `find_machine` names them."""
     needs_trust: bool = False
-    awaits_voter: bool = False
-    """Whether it waits without limit for such a peer, which a quorum lacks."""
+    awaited: str = ""
+    """Why it waits without limit for such a peer, if it does."""
 
     def admits(self, node: NodeId, is_volunteer: bool) -> bool:
         if self.needs_trust and is_volunteer:
@@ -110,8 +110,8 @@ class AttemptOptions(Struct, frozen=True, gc=False):
         return self.eligibility is not None and self.eligibility.needs_trust
 
     @property
-    def awaits_voter(self) -> bool:
-        return self.eligibility is not None and self.eligibility.awaits_voter
+    def awaited(self) -> str:
+        return "" if self.eligibility is None else self.eligibility.awaited
 
 
 class PeerAssignment(Struct, gc=False):

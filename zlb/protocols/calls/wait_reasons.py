@@ -111,8 +111,8 @@ class WaitReasons(Subcore):
 
     def _explain_unplaced(self, now: int, attempt: CallAttempt) -> _Reason | None:
         peers = self._peers
-        if attempt.options.awaits_voter and not peers.quarantine.list_suitable(now, attempt, may_probe=False):
-            return _Reason("another machine: a quorum needs it, and they wait without limit")
+        if attempt.options.awaited and not peers.quarantine.list_suitable(now, attempt, may_probe=False):
+            return _Reason(f"another machine: {attempt.options.awaited}, and they wait without limit")
         limit = _describe_limit(attempt.options.wait_ns)
         if not peers.sessions:
             return _Reason(f"a peer: none is connected, and they wait {limit}")

@@ -34,6 +34,7 @@ def explain_refusals(
     has_parts: bool = False,
     labels: tuple[str, ...] = (),
     has_standby: bool = False,
+    is_search: bool = False,
 ) -> dict[NodeId, str]:
     """Return why each of the peers that cannot keep a job cannot.
 
@@ -52,6 +53,8 @@ def explain_refusals(
             refusals[node] = offer.refusal
         elif why := explain_unknown_labels(offer, labels):
             refusals[node] = why
+        elif is_search and not offer.holds_searches:
+            refusals[node] = "a search with a kernel file needs zlb 0.13.0 or newer there"
         elif has_standby and not offer.knows_standby:
             refusals[node] = "a job with a standby needs zlb 0.8.0 or newer there"
         elif has_parts and offer.store_format < PARTS_FORMAT:

@@ -146,7 +146,8 @@ def _explain_no_retry(current: JobSummary, control: JobControl, grant: JobGrant 
     if current.phase == Halted(has_succeeded=True):
         return f"{job} is complete: it has the successes that --halt asks for"
     may_have_failures = current.progress.failed or current.retries or control.wanted == "cancelled"
-    if current.state == "complete" or (current.is_open and not may_have_failures):
+    is_renewable = may_have_failures or current.progress.is_held  # a search may outlast its grant
+    if current.state == "complete" or (current.is_open and not is_renewable):
         return f"no item of {job} has failed"
     if control.is_expired:
         return f"the inputs of {job} were deleted 30 days after it was collected: submit it again"

@@ -193,7 +193,7 @@ class ClusterAdmin(Core):
             last=log.last,
             committed=replica.committed,
             snapshot=0 if log.snapshot is None else log.snapshot.last_index,
-            peers=len(self.registry.peers),
+            peers=len(self.registry.list_working_peers()),
             open_jobs=len(self.registry.open_jobs),
             jobs=len(self.registry.jobs),
             waiting=waiting,

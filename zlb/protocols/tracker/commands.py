@@ -42,6 +42,8 @@ class Status(StrEnum):
 OPEN = (Status.RUNNING, Status.PAUSED)
 CANCELLING = "cancelling"
 """The detail of a paused job whose last reports are being collected."""
+PARKED = "needs trackers of zlb 0.13.0"
+"""The detail of a held search that runs, but is stored as paused. Only older trackers show it. See `Steer.parking`."""
 
 
 class Denied(StrEnum):
@@ -129,6 +131,9 @@ class Steer(Command, frozen=True):
     cancelling: bool = False
     """With `PAUSED`: the coordinator is to collect the last reports, and then finish the job as cancelled. Replicas of
     zlb 0.1 see an ordinary pause, so they accept the same checkpoints and end in the same state."""
+    parking: bool = False
+    """With `PAUSED`: a held search goes on running. Replicas up to 0.12.0 see an ordinary pause. As leaders they would
+    otherwise assign the search to an ordinary peer, which lacks its kernel and fails it for good."""
 
 
 class Prioritise(Command, frozen=True):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 
+from zlb.core.held_searches import find_held_search, is_held
 from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.load import Load
@@ -11,8 +12,8 @@ from zlb.core.timers import NEVER
 from zlb.protocols.membership.failure_detector import FailureDetector
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.permissions import Operation, find_kernel_operation
-from zlb.protocols.tracker.commands import Assign, Command, Join, Leave, Listen, Status, Tick
-from zlb.protocols.tracker.registry import PeerEntry, Registry
+from zlb.protocols.tracker.commands import Assign, Command, Join, Leave, Listen, Status, Steer, Tick
+from zlb.protocols.tracker.registry import JobEntry, PeerEntry, Registry
 from zlb.wire.puzzle_support import is_extended_job
 from zlb.wire.tracker_messages import Beat
 
@@ -136,6 +137,7 @@ class LeaderDuties:
         current = self.registry.version, len(self.registry.peers)
         if current != self._assigned_for:
             self._assigned_for = current
+            self._assign_held()
             self._assign(now)
         proposals, self._proposals = self._proposals, []
         return proposals
@@ -163,6 +165,26 @@ class LeaderDuties:
         waits = any(entry.spec.within_ns for entry in self.registry.open_jobs.values())
         self._tick_at = now + TICK_NS if waits else NEVER
 
+    def _assign_held(self) -> None:
+        """Park each held search that runs, and give it to its latest holder. Neither waits in the queue."""
+        held = {job: entry for job, entry in self.registry.open_jobs.items() if is_held(entry.spec.kernel)}
+        if not held:
+            return
+        peers = self.registry.peers
+        holders = sorted(filter(find_held_search, peers), key=lambda node: peers[node].joined_at)
+        latest = {find_held_search(node): node for node in holders if node not in self._unfit}
+        for job, entry in held.items():
+            if entry.status is Status.RUNNING:
+                self._proposals.append(Steer(job, Status.PAUSED, parking=True))
+            if job in latest:
+                self._appoint_holder(job, entry, latest[job])
+
+    def _appoint_holder(self, job: JobId, entry: JobEntry, holder: NodeId) -> None:
+        epoch = entry.epoch + 1
+        if entry.coordinator != holder and self._assigned.get(job) != epoch and self._is_fit(holder, job):
+            self._assigned[job] = epoch
+            self._proposals.append(Assign(job, holder, epoch))
+
     def _assign(self, now: int) -> None:
         """Give each running job that lacks a fit coordinator to the peer with the fewest jobs, then the least load."""
         registry = self.registry
@@ -172,6 +194,8 @@ class LeaderDuties:
         self._assigned = {job: epoch for job, epoch in self._assigned.items() if job in registry.open_jobs}
         without = []
         for job, entry in registry.open_jobs.items():
+            if is_held(entry.spec.kernel):
+                continue
             if entry.coordinator in coordinated and self._is_fit(NodeId(entry.coordinator), job):
                 coordinated[NodeId(entry.coordinator)] += 1
             elif entry.status is Status.RUNNING and self._assigned.get(job) != entry.epoch + 1:

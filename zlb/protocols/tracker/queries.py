@@ -9,6 +9,7 @@ from typing import Annotated, Generic, TypeVar, get_args
 import msgspec
 from msgspec import Meta, Struct
 
+from zlb.core.held_searches import is_held
 from zlb.core.ids import JobId, NodeId, find_machine
 from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import (
@@ -111,6 +112,8 @@ class Resumption(Struct, frozen=True, array_like=True):
     loose: tuple[Count, ...] = ()
     """Hits whose integers are not done; at most `LOOSE_MAX`."""
     accused: tuple[Accusation, ...] = ()
+    credit: tuple[tuple[str, int], ...] = ()
+    """Only of a held search, whose holder takes back all the credit of a machine that is caught."""
 
 
 class Evidenced(Struct, frozen=True, array_like=True):
@@ -246,12 +249,13 @@ def _line(registry: Registry, job: JobId, time_ns: int) -> JobLine:
     entry = registry.jobs[job]
     spec = entry.spec
     until = time_ns if entry.open else entry.ended_at
+    status, detail = entry.standing
     return JobLine(
         job=job,
         name=spec.name,
         kernel=spec.kernel,
-        status=entry.status,
-        detail=entry.detail,
+        status=status,
+        detail=detail,
         priority=entry.priority,
         coordinator=entry.coordinator if entry.open else "",
         epoch=entry.epoch,
@@ -287,9 +291,10 @@ def _peers(registry: Registry, time_ns: int) -> list[PeerLine]:
     jobs: dict[str, list[str]] = {}
     for job, entry in registry.open_jobs.items():
         jobs.setdefault(entry.coordinator, []).append(job)
+    peers = ((node, registry.peers[node]) for node in registry.list_working_peers())
     return [
         PeerLine(node, peer.endpoint, peer.slots, time_ns - peer.joined_at, tuple(jobs.get(node, ())))
-        for node, peer in registry.peers.items()
+        for node, peer in peers
     ]
 
 
@@ -331,4 +336,5 @@ def _resumption(entry: JobEntry) -> Resumption:
         recomputed=entry.recomputed,
         loose=tuple(islice(loose, LOOSE_MAX)),
         accused=entry.accused,
+        credit=tuple(entry.credit.items()) if is_held(entry.spec.kernel) else (),
     )

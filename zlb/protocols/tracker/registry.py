@@ -16,7 +16,7 @@ release: a new rule is switched on by a command of its own, once every member su
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from itertools import islice
+from itertools import filterfalse, islice
 from typing import Any, NamedTuple
 
 import msgspec
@@ -24,6 +24,7 @@ from msgspec import Struct
 
 from zlb.core import limits
 from zlb.core.formats import StoredFormat, Versioned
+from zlb.core.held_searches import find_held_search
 from zlb.core.ids import Endpoint, JobId, NodeId, find_machine
 from zlb.core.interval_set import IntervalSet
 from zlb.core.work import StopRule
@@ -33,6 +34,7 @@ from zlb.protocols.search.verification.credit import add_changes
 from zlb.protocols.tracker.commands import (
     CANCELLING,
     OPEN,
+    PARKED,
     Accusation,
     Assign,
     Checkpoint,
@@ -129,6 +131,13 @@ class JobEntry(Struct):
     def open(self) -> bool:
         """Whether it has not ended."""
         return self.status in OPEN
+
+    @property
+    def standing(self) -> tuple[Status, str]:
+        """The status and the detail that users and coordinators get."""
+        if self.status is Status.PAUSED and self.detail == PARKED:
+            return Status.RUNNING, ""
+        return self.status, self.detail
 
 
 class _RegistryState(NamedTuple):
@@ -255,6 +264,10 @@ class Registry:
         self.feeds = dict(state.feeds)
         self.open_jobs = {job: entry for job, entry in self.jobs.items() if entry.open}
 
+    def list_working_peers(self) -> list[NodeId]:
+        """Return `peers` without the holders of searches, which register like peers."""
+        return list(filterfalse(find_held_search, self.peers))
+
     def _index_credit(self, nodes: Iterable[NodeId]) -> None:
         for node in nodes:
             if node in self.credit:  # else there was no room for it
@@ -305,7 +318,7 @@ class Registry:
 
     def _on_leave(self, leave: Leave) -> object:
         gone = [NodeId(node) for node in leave.nodes if self.peers.pop(NodeId(node), None) is not None]
-        for node in gone:
+        for node in filterfalse(find_held_search, gone):
             self.departures.on_left(self.time_ns, node)
         self._remove_coordinators(gone)
         return gone
@@ -343,7 +356,12 @@ class Registry:
             return Denied.NO_SUCH_JOB
         if not entry.open:
             return None if entry.status is steer.status else Denied.ENDED
-        if steer.status in OPEN:
+        if steer.parking and steer.status is Status.PAUSED:
+            if entry.status is Status.RUNNING:  # otherwise a user's pause has come first
+                entry.detail = PARKED
+            entry.status = Status.PAUSED
+            self.version += 1
+        elif steer.status in OPEN:
             entry.status = steer.status
             entry.detail = CANCELLING if steer.cancelling else ""
             self.version += 1

@@ -55,9 +55,8 @@ def make_roster(registry: Registry, is_permitted: MayCoordinate) -> Roster:
         if not is_permitted(NodeId(entry.coordinator), entry.spec.kernel):
             peer = None
         who = ("", 0, "") if peer is None else (entry.coordinator, peer.incarnation, peer.endpoint)
-        jobs.append(
-            RosterJob(job, entry.status, entry.epoch, entry.priority, *who, entry.detail == CANCELLING)
-        )
+        status, detail = entry.standing
+        jobs.append(RosterJob(job, status, entry.epoch, entry.priority, *who, detail == CANCELLING))
     return Roster(registry.version, tuple(registry.trackers.values()), tuple(jobs), registry.history)
 
 

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from zlb.core import limits
 from zlb.core.effects import Effect, Emit, Persist
 from zlb.core.events import Answered, JobEnded, JobProgress, JobWarning, Notice, WorkerAccused
+from zlb.core.held_searches import find_held_search, is_held
 from zlb.core.humanize import clip
 from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import MS, SECOND
@@ -30,7 +31,7 @@ from zlb.protocols.search.coordinator.checkpoints import CheckpointDelta, Resume
 from zlb.protocols.search.coordinator.coordinator import Coordinator
 from zlb.protocols.search.coordinator.job_warnings import JobWarnings, LoadedVersion, has_no_versions
 from zlb.protocols.search.coordinator.lease_server import LinkFacts
-from zlb.protocols.search.verification.credit import Change, add_changes, find_changes
+from zlb.protocols.search.verification.credit import Change, add_changes, find_changes, forfeit
 from zlb.protocols.search.verification.trust import Trust, read_standing
 from zlb.protocols.tracker import commands, queries
 from zlb.protocols.tracker.client import TrackerClient
@@ -60,6 +61,8 @@ class _AssignedJob:
     """The content of the pending checkpoint."""
     credit: dict[NodeId, int] = field(default_factory=dict)
     """The credit of workers, as saved in checkpoints."""
+    inherited: dict[NodeId, int] = field(default_factory=dict)
+    """Of a held search: the part of `credit` that earlier epochs have saved."""
     accused: list[Accusation] = field(default_factory=list)
     """Those that no checkpoint has carried yet."""
     warnings: JobWarnings = field(default_factory=JobWarnings)
@@ -209,6 +212,18 @@ class AssignedJobs(Core):
         self._schedule(now, assigned, assigned.coordinator)
         return self.flush()
 
+    def on_caught(self, now: int, job: JobId, node: NodeId, why: str) -> list[Effect]:
+        """Accuse a subworker that has failed a check outside the coordinator."""
+        assigned = self._assigned[job]
+        coordinator = assigned.coordinator
+        assert coordinator is not None
+        self._absorb(now, job, assigned, coordinator.on_caught(now, node, why))
+        return self.flush()
+
+    def on_warning(self, now: int, job: JobId, text: str) -> None:
+        """Pass a line on to the job's submitter."""
+        self._absorb(now, job, self._assigned[job], [Emit(JobWarning(job, text))])
+
     def on_progress(self, now: int, src: NodeId, progress: TransferProgress) -> None:
         for assigned in self._assigned.values():
             if assigned.coordinator is not None:
@@ -287,6 +302,9 @@ class AssignedJobs(Core):
 
     def _begin(self, now: int, job: JobId, assigned: _AssignedJob, resumed: queries.Resumption) -> None:
         spec = resumed.spec
+        if is_held(spec.kernel) and find_held_search(self.me) != job:  # an older leader has chosen us
+            del self._assigned[job]
+            return
         spans = commands.read_spans(spec.spans)
         oracle = self._checker(spec.kernel, spec.params, spans)
         if isinstance(oracle, str):
@@ -318,10 +336,13 @@ class AssignedJobs(Core):
             self._sequence,
             self._trust,
             links=self._links,
+            is_local=is_held(spec.kernel),
         )
         for accusation in resumed.accused:
             coordinator.supervisor.bans.add(NodeId(accusation.node), accusation.is_browser)
         assigned.coordinator = coordinator
+        assigned.inherited = {NodeId(node): count for node, count in resumed.credit}
+        assigned.credit = dict(assigned.inherited)
         loaded = self._loaded_version(
             spec.kernel
         )  # which confirms the hits, also if this peer searches nothing
@@ -391,6 +412,9 @@ class AssignedJobs(Core):
     def _find_credit(self, assigned: _AssignedJob, coordinator: Coordinator) -> list[Change]:
         """Return the changes of credit since the last checkpoint. Integers that still lack their quorum earn none."""
         credit = coordinator.supervisor.workers.share_credit(coordinator.ledger.count_unconfirmed())
+        if is_held(coordinator.job.kernel):
+            credit.update(assigned.inherited)
+            forfeit(credit, coordinator.supervisor.bans.covers)
         # A worker whose record was evicted counts from zero if it returns.
         assigned.credit = {node: count for node, count in assigned.credit.items() if node in credit}
         count_max = limits.CREDITS_PER_CHECKPOINT_MAX if coordinator.checkpoints else limits.CREDITS_ALONE_MAX

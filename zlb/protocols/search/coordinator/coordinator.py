@@ -313,6 +313,12 @@ class Coordinator(Core):
         self._acknowledge(src, message)
         return self._end_step(now)
 
+    def on_caught(self, now: int, node: NodeId, why: str) -> list[Effect]:
+        """Accuse a subworker that has failed a check of calls."""
+        if self.ended is None:
+            self.supervisor.accuse_subworker(node, why)
+        return self._end_step(now)
+
     def _note_volunteers(self) -> None:
         if not self._has_volunteers:
             self._has_volunteers = True

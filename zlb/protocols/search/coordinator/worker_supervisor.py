@@ -402,7 +402,10 @@ class WorkerSupervisor(LeaseServer):
         """Accuse the subworkers that a trusted hub has caught itself: it has passed their earlier work on."""
         if bans and self.links.is_trusted_hub(record.node):
             for ban in bans:
-                self._accuse(self._find_or_add_author(NodeId(ban.node)), ban.why)
+                self.accuse_subworker(NodeId(ban.node), ban.why)
+
+    def accuse_subworker(self, node: NodeId, why: str) -> None:
+        self._accuse(self._find_or_add_author(node), why)
 
     def list_bans(self, report: TaskReport) -> tuple[SubworkerBan, ...]:
         """List the accused subworkers that a report names, so that its sender gives them no more."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from typing import TypeVar
 
@@ -33,6 +34,13 @@ def add_changes(credit: dict[NodeId, int], changes: Iterable[Change], peers_max:
         if node not in credit and len(credit) >= peers_max:
             node = OTHERS
         credit[node] = credit.get(node, 0) + change
+
+
+def forfeit(credit: Counter[NodeId], is_caught: Callable[[NodeId], bool]) -> None:
+    """Give the credit of peers that were caught to `OTHERS`, so that the sum stays what was searched."""
+    for node in list(filter(is_caught, credit)):
+        credit[OTHERS] += credit[node]
+        credit[node] = 0
 
 
 def split(credit: Mapping[K, int], units: int = MILLION) -> dict[K, int]:

@@ -1,0 +1,143 @@
+"""The slices of a held search: calls that outlast their volunteers, and whose hits a worker of the keeper confirms."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from concurrent.futures import CancelledError, Future
+from functools import partial
+
+from zlb.api.kernel_calls import KernelCalls, Slice, describe_failure, read_result
+from zlb.api.slice_call import SliceCall, SliceEnd, SliceTerms
+from zlb.api.slice_machines import SliceMachines, show_peer
+from zlb.calls.client.call_queue import CallQueue
+from zlb.calls.client.lifecycle import CallSpec
+from zlb.calls.client.tally import CallTally
+from zlb.core.errors import CheckFailed
+from zlb.core.events import Event, WorkerAccused
+from zlb.core.grid_errors import JobFailed, WorkerLost
+from zlb.core.ids import RunId
+from zlb.core.work import Oracle, Outcome, Searched, SearchRange, WorkFailed
+from zlb.search.direct_search import MAY_VARY
+
+NO_INTEGERS = SearchRange("", b"", 0, 0, 0)
+
+
+class HitChecker:
+    """A queue of calls that test single integers in plain Python, in a worker process of this machine."""
+
+    def __init__(self, queue: CallQueue, spec: CallSpec) -> None:
+        self.queue = queue
+        self._spec = spec
+        queue.count_slots()  # which starts the runner
+
+    def start(self, work: SearchRange, claimed: tuple[int, ...], on_end: Callable[[SliceEnd], None]) -> None:
+        terms = SliceTerms(0, 0, frozenset(), follows_failure=False, claimed=claimed)
+        SliceCall(self.queue, self._spec, work, terms, SliceMachines(), on_end).start()
+
+    def load(self) -> None:
+        """Raise `JobFailed` if the kernel cannot run here. Otherwise only its first hit would show that."""
+        ended: Future[SliceEnd] = Future()
+        self.start(NO_INTEGERS, (), ended.set_result)
+        result = ended.result().result
+        if read_result(result, NO_INTEGERS) is None:
+            raise _explain_unconfirmed(result)
+
+
+class HeldCalls(KernelCalls):
+    """Like `KernelCalls`, for a search that nobody is present to start again.
+
+    A slice fails the search only if the kernel has failed on a trusted machine too. Until then it waits for one. Any
+    other failure is the keeper's: `take` raises it as `JobFailed`, and the search stays open.
+
+    The coordinator has no kernel. So a result waits for `checker`, and the `oracle` only remembers the false hits.
+    """
+
+    def __init__(self, queue: CallQueue, spec: CallSpec, tally: CallTally, checker: HitChecker) -> None:
+        super().__init__(queue, queue.hold(), spec, tally)
+        referee = queue.find_referee()
+        assert referee is not None, "a held search runs only on peers"
+        self.referee = referee
+        self.oracle = Oracle(_refuse_single_check, confirm=self._are_true)
+        self._checker = checker
+        self._unconfirmed: dict[RunId, SearchRange] = {}
+        """The runs whose hits `checker` has. Its thread removes them, and sets the next two."""
+        self._false_hits: set[tuple[int, bytes]] = set()
+        self._failure: JobFailed | None = None
+        self._failed_when_trusted: set[RunId] = set()
+        self._may_vary = False
+        """Whether a trusted machine has reported a false hit. Others may well do the same."""
+
+    def avoid(self, peer: str) -> None:
+        self._machines.avoid(peer)
+
+    def explain_wait(self) -> str:
+        """Return why no slice ends, if that is known. For any thread."""
+        for work in self._unconfirmed.copy().values():
+            return f"its keeper is confirming hits from {work.start} to {work.stop - 1} in plain Python"
+        reason = self._queue.explain_wait()
+        if not reason:
+            return ""
+        for owner in self._slices.copy().values():
+            for peer, failure in owner.failures.copy().items():
+                return f"calls are waiting for {reason}. One has failed on {show_peer(peer)}: {failure}"
+        return f"calls are waiting for {reason}. Start another peer"
+
+    def on_event(self, event: Event) -> None:
+        if isinstance(event, WorkerAccused) and not self.referee.is_volunteer(event.node):
+            self._may_vary = True
+        super().on_event(event)
+
+    def take(self) -> tuple[RunId, Outcome] | None:
+        if self._failure is not None:
+            raise self._failure
+        return super().take()
+
+    def _is_patient(self, owner: Slice) -> bool:
+        return not (self._may_vary or owner.run_id in self._failed_when_trusted)
+
+    def _handle_end(self, end: SliceEnd) -> None:
+        check = self._spec.options.check
+        is_uncheckable = (
+            check is not None and not check.is_deterministic and isinstance(end.result, JobFailed)
+        )
+        is_kernels_fault = is_uncheckable or isinstance(end.result, str | WorkerLost)
+        if is_kernels_fault and end.where and not self.referee.is_volunteer(end.where):
+            self._failed_when_trusted.add(self._slices[end.call].run_id)
+        super()._handle_end(end)
+
+    def _answer(self, owner: Slice, outcome: Outcome) -> None:
+        if isinstance(outcome, WorkFailed) and self._is_patient(owner):
+            raise JobFailed(outcome.detail)
+        if isinstance(outcome, WorkFailed) and self._may_vary:
+            outcome = WorkFailed(f"{outcome.detail}, after false hits. {MAY_VARY}")
+        if not (isinstance(outcome, Searched) and outcome.hits):
+            super()._answer(owner, outcome)
+            return
+        owner.is_answered = True
+        self._unconfirmed[owner.run_id] = owner.work
+        claimed = tuple({n: None for n, _ in outcome.hits})
+        self._checker.start(owner.work, claimed, partial(self._on_checked, owner.run_id, outcome))
+
+    def _on_checked(self, run_id: RunId, searched: Searched, end: SliceEnd) -> None:
+        """Runs in the thread of `checker`."""
+        work = self._unconfirmed.pop(run_id)
+        if confirmed := read_result(end.result, work):
+            if false_hits := set(searched.hits).difference(confirmed[1]):
+                self._false_hits.add(false_hits.pop())  # one is enough to reject the report
+            self._end(run_id, searched)
+        elif isinstance(end.result, str):
+            self._end(run_id, WorkFailed(f"{describe_failure(end.result, work)} while a hit was confirmed"))
+        elif not isinstance(end.result, CancelledError):
+            self._failure = _explain_unconfirmed(end.result)
+            self.wake()
+
+    def _are_true(self, numbers: Sequence[int], digests: list[bytes]) -> bool:
+        return self._false_hits.isdisjoint(zip(numbers, digests, strict=True))
+
+
+def _refuse_single_check(n: int) -> bytes | None:
+    raise CheckFailed(f"{n} cannot be checked outside its slice")
+
+
+def _explain_unconfirmed(failure: object) -> JobFailed:
+    return JobFailed(f"it cannot run the kernel to confirm hits: {describe_failure(failure, NO_INTEGERS)}")
