@@ -120,6 +120,8 @@ class TrackedSearch(OpenSearch):
         self._warnings = JobWarnings()
         self.roster: list[PeerLine] = []
         """The registered peers, as of `count_peers`."""
+        self.is_sent = False
+        """Whether `submit` has come as far as telling the trackers."""
         self._began: int | None = None
         self._outage = ""
         self._coordinator = "", 0
@@ -148,6 +150,7 @@ class TrackedSearch(OpenSearch):
             **asdict(self.request.with_options(depth=job_depth()).options),
         )
         tracker_client.require_fit(command)
+        self.is_sent = True
         try:
             self.trackers.tell(command)
         except ZlbError as error:

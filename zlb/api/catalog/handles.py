@@ -313,8 +313,10 @@ class TrackedHandle(JobHandle):
         try:
             entry = self.read_entry()
             is_retried = entry.is_open and is_held(entry.line.kernel)
-        except ZlbError:  # a grant can be renewed while the trackers are down
-            is_retried = self.keeper.find_folder() is not None
+        except ZlbError as error:
+            is_retried = self.keeper.find_folder() is not None  # a grant can be renewed without the trackers
+            if not is_retried:
+                raise ZlbError(f"the search {self.job} cannot be retried: {error}", ExitCode.USAGE) from None
         if not is_retried:
             why = "which repeats failed work by itself: submit it again"
             raise ZlbError(f"{self.job} is a search, {why}", ExitCode.USAGE)

@@ -79,7 +79,8 @@ class HeldCalls(KernelCalls):
             return ""
         for owner in self._slices.copy().values():
             for peer, failure in owner.failures.copy().items():
-                return f"calls are waiting for {reason}. One has failed on {show_peer(peer)}: {failure}"
+                remedy = f"zlb retry {self._tally.search} uses it again"
+                return f"calls are waiting for {reason}. One has failed on {show_peer(peer)} ({remedy}): {failure}"
         return f"calls are waiting for {reason}. Start another peer"
 
     def on_event(self, event: Event) -> None:

@@ -19,13 +19,17 @@ from zlb.core.limits import SECOND
 from zlb.jobs.control import sign_grant
 from zlb.jobs.dismissals import add_dismissal
 from zlb.jobs.folder import JOB_ID, JobFolder
+from zlb.jobs.views.local_run import FolderRunView
 from zlb.jobs.views.lookup import JobFinder
 from zlb.nodes.job_asker import Ask
 from zlb.protocols.tracker.queries import JobLine
 from zlb.wire.job_grant import JobGrant
 from zlb.wire.job_messages import NO_SUCH_JOB, ControlRun, JobReply, ListRuns
 
-NO_KEEPER = "its keeper does not answer. It goes on when a peer of zlb 0.13.0 or newer runs there"
+NO_KEEPER = (
+    "its keeper does not answer for it. It goes on when a peer of zlb 0.13.0 or newer runs there. "
+    "If one does, the kernel is lost: cancel the search, and submit it again"
+)
 
 log = logging.getLogger("zlb")
 
@@ -46,8 +50,15 @@ class SearchKeeper:
         folder = JobFolder.locate(self._state_dir, self._job)
         return folder if folder.is_collected_here() and folder.read_record().is_held else None
 
+    def _open_without_grid(self) -> FolderRunView | None:
+        """Without keys, a peer answers for no job. This machine is then the keeper, and starts the runner itself."""
+        folder = self.find_folder()
+        return FolderRunView(folder) if folder and not folder.read_record().submitter else None
+
     def read_summary(self) -> JobSummary | None:
         """Return None if the keeper does not answer."""
+        if run := self._open_without_grid():
+            return run.read_summary()
         for reply in self._ask(ListRuns(self._job)):
             for summary in reply.jobs:
                 return summary
@@ -58,6 +69,9 @@ class SearchKeeper:
 
     def order(self, action: JobAction, grant: JobGrant | None = None) -> None:
         """Raise `Unreachable` if no peer has the folder."""
+        if run := self._open_without_grid():
+            run.control(action)
+            return
         refusals = [reply.refusal for reply in self._ask(ControlRun(self._job, action, grant))]
         if "" in refusals:
             return
@@ -72,6 +86,8 @@ class SearchKeeper:
         old = folder.read_control().grant if folder else None
         if folder is None or old is None:
             self.order("retry")
+            if folder is None:
+                log.warning("if %s has a grant, only its submitting machine can renew that", self._search)
             return
         renewed = sign_grant(folder, old.keeper)
         self.order("retry", renewed)

@@ -126,7 +126,7 @@ def _submit(search: TrackedSearch) -> None:
         ):
             raise
         cancel = suggest("cancel", search.request.job.id)
-        may_have_arrived = search.trackers.linked and not search.trackers.is_denied
+        may_have_arrived = search.is_sent and search.trackers.linked and not search.trackers.is_denied
         hint = f"; if the job arrived there, {cancel} ends it" if may_have_arrived else ""
         raise ZlbError(f"{error}{hint}", _EXIT_CODES.get(search.left, error.exit_code)) from None
 

@@ -92,7 +92,10 @@ def drop_tracker_options(flags: SubmitFlags, target: GridTarget) -> list[str]:
     if not target.trackers:
         for name in usable:
             if name in flags.typed:
-                remedy = "start one with zlb-tracker, or add some with zlb grid add --tracker HOST..."
+                remedy = (
+                    "start one with zlb-tracker (on another machine, add --listen 'tcp://*:7101'), "
+                    "or add some with zlb grid add --tracker HOST..."
+                )
                 found = "" if target.is_named else f", because none was found: {remedy}"
                 raise click.UsageError(f"--{name} needs --tracker{found}")
             if name in flags.from_environment and (name != "detach" or flags.detach):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.calls.packing.resources import STANDBY_VARIABLE
@@ -14,6 +15,7 @@ from zlb.core.ids import NodeId, find_machine
 from zlb.core.machine_names import NamedMachine, resolve_machine
 from zlb.drivers.system.host_name import read_host_name
 from zlb.jobs.folder import FORMAT, Partner
+from zlb.membership.bans import read_bans
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.grid_target import GridTarget
 from zlb.membership.signing_key import own_key
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("zlb")
 
+BANNED = "it is banned (see zlb grid bans)"
 FOREIGN_KEEPER = "%s is not one of the owner's machines, and acts with your rights until the job has ended"
 
 
@@ -64,12 +67,13 @@ class _Offers:
     def __init__(
         self,
         peers: JobPeers,
-        key: bytes,
+        state_dir: Path,
         project: ProjectParts | None,
         labels: tuple[str, ...],
         has_standby: bool,
         is_search: bool,
     ) -> None:
+        key = own_key(state_dir).public
         replies = peers.ask_each(peers.discover(), AskToKeep(key, CURRENT.python, FORMAT.version))
         self.all = {
             node: reply.offer or KeeperOffer("", bytes(32), reply.refusal, False, 0, "")
@@ -78,6 +82,8 @@ class _Offers:
         self.others = {node: offer for node, offer in self.all.items() if find_machine(node) != peers.machine}
         needs = project is not None, bool(project and project.others), labels, has_standby, is_search
         self._refusals = explain_refusals(self.others, *needs)
+        banned = read_bans(state_dir)
+        self._refusals |= {node: BANNED for node in self.others if find_machine(node) in banned}
         self._routes = peers.list_direct_routes()
         self.ranks = {
             node: Rank(offer.stays_on, peers.is_owners_key(offer.key), True, offer.free_bytes)
@@ -129,7 +135,7 @@ def choose_keeper(
     from zlb.membership.host_routes import warn_of_down_hosts
 
     with JobPeers(target.endpoints, target.state_dir) as peers:
-        offers = _Offers(peers, own_key(target.state_dir).public, project, labels, has_standby, is_search)
+        offers = _Offers(peers, target.state_dir, project, labels, has_standby, is_search)
         may_lack_python = peers.list_pythons() not in (set(), {CURRENT.python})
     warn_of_down_hosts(target.state_dir, offers.all)
     has_peers = target.is_named or bool(offers.all)
