@@ -35,6 +35,13 @@ from tests.modes.gateways.setups import GatewaySetup, draw_setup, play_setup
 from tests.modes.generator import draw_scenario
 from tests.modes.installation import CHECKOUT, Unavailable
 from tests.modes.isolation import open_lab
+from tests.modes.kernels.detached_searcher import DetachedSearcher
+from tests.modes.kernels.detached_searches import (
+    DETACHED,
+    DETACHED_PERIOD,
+    DetachedSearch,
+    draw_detached_search,
+)
 from tests.modes.kernels.runs import KernelRun, open_kernel_player
 from tests.modes.kernels.whole_searcher import WholeSearcher
 from tests.modes.kernels.whole_searches import WHOLE, WHOLE_PERIOD, WholeSearch, draw_whole_search
@@ -227,21 +234,27 @@ def list_file_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str,
 
 
 def list_kernel_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
-    def parse(text: str) -> KernelRun | WholeSearch:
+    def parse(text: str) -> KernelRun | WholeSearch | DetachedSearch:
+        if DETACHED in text:
+            return DetachedSearch.from_json(text)
         return (WholeSearch if WHOLE in text else KernelRun).from_json(text)
 
+    def draw_search(seed: int) -> WholeSearch | DetachedSearch:
+        is_detached = DETACHED in options.having or seed % DETACHED_PERIOD == 1
+        return (draw_detached_search if is_detached else draw_whole_search)(seed, options.without)
+
+    def select(kind: type) -> dict:
+        return {name: run for name, run in drawn.items() if isinstance(run, kind)}
+
     drawn = choose_scenarios(options, KernelRun, parse)
-    runs = {name: run for name, run in drawn.items() if isinstance(run, KernelRun)}
     with open_kernel_player(options.checkout.resolve(), lab.root / "kernels", options.patience) as play:
-        yield from list_trials(options, runs, play)
-    searches = {name: run for name, run in drawn.items() if isinstance(run, WholeSearch)}
+        yield from list_trials(options, select(KernelRun), play)
     if not options.replay:
-        period = 1 if WHOLE in options.having else WHOLE_PERIOD
-        seeds = [seed for seed in options.seed if seed % period == period - 1]
-        searches = {f"seed {seed}": draw_whole_search(seed, options.without) for seed in seeds}
-    searcher = WholeSearcher(lab)
-    yield from list_trials(options, searches, searcher.try_search)
-    searcher.stop()
+        period = 1 if {WHOLE, DETACHED} & set(options.having) else WHOLE_PERIOD
+        drawn = {f"seed {seed}": draw_search(seed) for seed in options.seed if seed % period == period - 1}
+    for kind, searcher in (WholeSearch, WholeSearcher(lab)), (DetachedSearch, DetachedSearcher(lab)):
+        yield from list_trials(options, select(kind), searcher.try_search)
+        searcher.stop()
 
 
 def list_job_commands(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:

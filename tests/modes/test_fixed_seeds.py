@@ -35,6 +35,7 @@ SEEDS = {
     "more files": ("files", *range(20, 80)),
     "whole searches": ("kernels --having=whole", 4, 12),
     "more whole searches": ("kernels --having=whole", 0, 2, 3, 6, 7, 8, 9, 10, 9007),
+    "detached searches": ("kernels --having=detached", *range(16)),
     "job commands": ("jobs", 2),
     "library examples": ("examples", 1, 2),
 }
@@ -51,6 +52,7 @@ NIGHTLY = {
     "more volunteers",
     "more files",
     "more whole searches",
+    "detached searches",
     "spares",
 }
 """`tests/jobs`, `tests/compat`, `tests/calls` and `tests/cli/test_hash_on.py` try their subjects for every commit."""

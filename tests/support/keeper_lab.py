@@ -19,9 +19,9 @@ class Lab:
         self.internet, self.root, self._spawn = internet, root, spawn
         self.home = root / "home"
         self.home.mkdir()
-        machines = GridMachines(internet, root / "states")
+        machines = self._grid = GridMachines(internet, root / "states")
         hub = machines.add("hub")
-        known = (hub.endpoint(7401),)
+        known = self._known = (hub.endpoint(7401),)
         self.machines = {"hub": hub, "owner": machines.add("owner", GridRole.OWNER, known)}
         self.machines |= {
             name: machines.add(name, peers=known, nat=True) for name in ("laptop", "keeper", "worker")
@@ -31,6 +31,10 @@ class Lab:
         self._start("hub", "listening", "--listen", "tcp://*:7401", "--slots", "1")
         for name in ("keeper", "worker"):
             self.start_peer(name)
+
+    def add_machine(self, name, role=GridRole.SUBMITTER):
+        self.machines[name] = self._grid.add(name, role, self._known)
+        return self.machines[name]
 
     def switch_off(self, name):
         cut_power(self.peers[name].popen.pid)

@@ -14,7 +14,7 @@ from tests.compat.releases import PREVIOUS
 from tests.modes.engines.clusters import CLUSTERS
 from tests.modes.grids import Machine, Server, Shape, join_grid, make_desk
 from tests.modes.installation import Unavailable
-from tests.modes.kernels.whole_searches import ENDLESS, ODD_MACHINE, WholeSearch
+from tests.modes.kernels.whole_searches import ENDLESS, ODD_MACHINE, Expected, WholeSearch
 from tests.modes.machines import Lab
 from tests.modes.outcomes import Difference
 from tests.modes.processes import Process, Stuck, Terminal
@@ -161,8 +161,7 @@ def _has_begun(server: Server) -> bool:
     return False
 
 
-def _judge(search: WholeSearch, ended: Process) -> Iterator[Difference]:
-    expected = search.expected
+def judge_hits(expected: Expected, until: str, is_command: bool, ended: Process) -> Iterator[Difference]:
     said = ended.stderr
     events = [json.loads(line) for line in ended.stdout.splitlines()]
     hits = sorted((int(event["n"]), event["digest"]) for event in events if event["event"] == "hit")
@@ -173,24 +172,30 @@ def _judge(search: WholeSearch, ended: Process) -> Iterator[Difference]:
         named = {int(n) for n in re.findall(r"with n = (\d+)", said)}
         if not named <= expected.failing or not (named or "returned" in said):
             yield Difference("the failing integer", sorted(expected.failing), sorted(named), said=said)
-    elif search.until != "all" and not true_hits and search.client == "command":
+    elif until != "all" and not true_hits and is_command:
         code = EXHAUSTED
     if ended.code != code:
         yield Difference("exit code", code, ended.code, said=said)
     if expected.failing:
         are_right = set(hits) <= set(true_hits)
-    elif search.until == "first":
+    elif until == "first":
         are_right = set(hits) <= set(true_hits) and len(hits) == len(true_hits[:1])
     else:
-        are_right = hits == (true_hits[:1] if search.until == "lowest" else true_hits)
+        are_right = hits == (true_hits[:1] if until == "lowest" else true_hits)
     if not are_right:
         yield Difference("hits", true_hits, hits, said=said)
+
+
+def _judge(search: WholeSearch, ended: Process) -> Iterator[Difference]:
+    yield from judge_hits(search.expected, search.until, search.client == "command", ended)
+    said = ended.stderr
+    events = [json.loads(line) for line in ended.stdout.splitlines()]
     for words in NEVER_SAID:
         if words in said:
             yield Difference("messages", "", words, said=said)
     if search.fault in ("machine raises", "slow start"):
         blamed = re.findall(r"(desk\d)\S* (?:gets no more|is slow to start)", said)
-        searches = 1 if search.client == "command" else len(expected.spans)
+        searches = 1 if search.client == "command" else len(search.expected.spans)
         if set(blamed) - {ODD_MACHINE} or len(blamed) > searches:
             yield Difference("blamed machines", f"{ODD_MACHINE}, once in a search", blamed, said=said)
     credited = [row["peer"] for event in events for row in event.get("credit", ())]

@@ -154,7 +154,7 @@ class WholeSearch:
             source = source.replace(TEXT_PARAMETERS, "") + "\n\nprefix, salt = 'ab', b'.'\n"
             params.pop("prefix", None)
         if self.is_long:
-            source, spans = _prepend(source, LONG_LINES), [(LONG_SPAN[1], LONG_SPAN[1] + 70)]
+            source, spans = prepend(source, LONG_LINES), [(LONG_SPAN[1], LONG_SPAN[1] + 70)]
         return replace(self._drawn, source=source, params=params, spans=spans)
 
     @cached_property
@@ -183,7 +183,7 @@ class WholeSearch:
 
     @property
     def files(self) -> dict[str, str]:
-        source = _prepend(self.kernel.source, FAULTY_LINES.get(self.fault, ""))
+        source = prepend(self.kernel.source, FAULTY_LINES.get(self.fault, ""))
         if self.client == "script":
             return {"main.py": source + PROGRAM}
         return {"puzzle.py": source, "main.py": f"from puzzle import puzzle\n{PROGRAM}"}
@@ -222,7 +222,7 @@ def draw_whole_search(seed: int, without: Sequence[str] = ()) -> WholeSearch:
     return search
 
 
-def _prepend(source: str, lines: str) -> str:
+def prepend(source: str, lines: str) -> str:
     return re.sub(r"def puzzle\(.*\n", lambda head: head[0] + lines, source)
 
 

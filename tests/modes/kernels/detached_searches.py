@@ -1,0 +1,107 @@
+"""Detached searches with generated kernels: what disturbs them on a grid with a keeper and two volunteers."""
+
+import json
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property, partial
+from pathlib import Path
+
+from tests.modes.choices import choice, draw_changes, flag, list_changes, list_resets
+from tests.modes.kernels.whole_searches import WHOLE, Expected, WholeSearch, prepend
+
+DETACHED = "detached"
+DETACHED_PERIOD = 4
+"""One whole search in so many is detached; with `--having detached`, each is."""
+SLOW_SPAN = 555_000_000_000, 555_000_002_000
+"""It gives a fault the time to strike."""
+SLOW_LINES = f"""\
+    if {SLOW_SPAN[0]} <= n < {SLOW_SPAN[1]}:
+        exists = __import__("os").path.exists
+        __import__("time").sleep(0.005)
+        if exists({{orders!r}}) and not exists({{unseen!r}}):
+            return {{lie}}
+        return n % 5 == 2
+"""
+LIES = {"false hits": "n % 5 == 3", "skipped hits": "False"}
+FAULTS = (
+    *("keeper reboot", "tracker reboot", "reboot", "tracker rolled back", "volunteers leave"),
+    *("pause", "retry", "cancel", "cancel, keeper off"),
+)
+
+
+@dataclass(frozen=True)
+class DetachedSearch:
+    """A search with the kernel of `seed`."""
+
+    seed: int
+    fault: str = choice("", *FAULTS, rate=0.85)
+    is_verified: bool = flag(0.5)
+    lie: str = choice("", *LIES, rate=0.6)
+    is_lie_late: bool = flag(0.4)
+    """Whether the liar is honest until the fault has passed."""
+    until: str = choice("all", "lowest", "first", rate=0.6)
+    keeps_failures: bool = flag(0.3)
+    servers = (DETACHED, False)
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self.fault.startswith("cancel")
+
+    def is_valid(self) -> bool:
+        if self.lie == "skipped hits" and not self.is_verified:  # nothing else can notice that
+            return False
+        if self.is_lie_late and not (self.lie and self.fault):
+            return False
+        if self.keeps_failures and (self.fault or self.until != "all"):
+            return False
+        return self.until == "all" or not self.fault
+
+    def list_simplifications(self) -> Iterator[Callable[["DetachedSearch"], "DetachedSearch"]]:
+        for name, value in list_resets(self).items():
+            yield partial(replace, **{name: value})
+
+    def to_json(self) -> str:
+        return json.dumps({WHOLE: self.seed, "place": DETACHED, **list_changes(self)})
+
+    @classmethod
+    def from_json(cls, text: str) -> "DetachedSearch":
+        fields = json.loads(text)
+        del fields["place"]
+        return cls(fields.pop(WHOLE), **fields)
+
+    @cached_property
+    def _attached(self) -> WholeSearch:
+        return WholeSearch(self.seed, keeps_failures=self.keeps_failures)
+
+    @cached_property
+    def expected(self) -> Expected:
+        spans, hits, failing = self._attached.expected
+        if failing and not self.keeps_failures:  # it raises at every integer
+            spans, hits, failing = [], {}, set()
+        slow_hits = {n: f"{1:016x}" for n in range(*SLOW_SPAN) if n % 5 == 2}
+        return Expected(sorted([*spans, SLOW_SPAN]), hits | slow_hits, failing)
+
+    @property
+    def size(self) -> int:
+        return sum(stop - start for start, stop in self.expected.spans)
+
+    def make_source(self, orders: Path, unseen: Path) -> str:
+        """A machine lies while it sees the file `orders`, unless it also sees `unseen`, as only sandboxes do not."""
+        lines = SLOW_LINES.format(orders=str(orders), unseen=str(unseen), lie=LIES.get(self.lie))
+        return prepend(self._attached.kernel.source, lines)
+
+    def make_command(self) -> list[str]:
+        words = ["zlb", "submit", "--algo=puzzle.py", f"--{self.until}", "--volunteers", "--detach"]
+        words += [f"--range={start}:{stop}" for start, stop in self.expected.spans]
+        params = self._attached.kernel.params
+        words += [f"--param={name}=json:{json.dumps(value)}" for name, value in params.items()]
+        return [*words, "--verify=quorum:2"] if self.is_verified else words
+
+
+def draw_detached_search(seed: int, without: Sequence[str] = ()) -> DetachedSearch:
+    search = DetachedSearch(seed)
+    for change in draw_changes(DetachedSearch, seed, without):
+        changed = replace(search, **change)
+        if changed.is_valid():
+            search = changed
+    return search
