@@ -26,7 +26,15 @@ import click
 from support import common, own_kernel_grids, own_puzzles, own_puzzles_numba, own_text_puzzles
 
 WITH_TWINS = ("java_random", "splitmix64", "fnv32", "fermat", "collatz", "crc32_table", "xorshift32")
-FAST_IN_NUMBA = ("collatz", "trial_division", "digit_sum", "negative_divisors", "shuffle", "sorted_digits")
+FAST_IN_NUMBA = (
+    "collatz",
+    "trial_division",
+    "digit_sum",
+    "negative_divisors",
+    "shuffle",
+    "sorted_digits",
+    "queue",
+)
 TEXT_IN_NUMBA = ("palindrome", "truncatable", "seeded")
 PARTS = ("c", "text", "power", "short", "release", "start", "memory", "python", "peers", "text-peers")
 NEEDS = {"c": "gcc", "power": "gmpy2", "release": "--against"}

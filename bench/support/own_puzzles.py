@@ -130,6 +130,17 @@ def sorted_digits(n: int) -> int:
 
 
 @zlb.kernel
+def queue(n: int) -> bool:
+    waiting, total = [n], 0
+    for _ in range(400):
+        first = waiting.pop(0)
+        total ^= first
+        waiting.append(first * 2 + 1)
+        waiting.append(first + 3)
+    return total == 5
+
+
+@zlb.kernel
 def overflowing(n: int) -> int:
     """Makes an array, and then exceeds the widest integers."""
     deck = np.arange(52)

@@ -359,6 +359,22 @@ def test_a_queue_moves_its_items():
     check_compiled(body, 20)
 
 
+def test_a_queue_reuses_the_places_of_removed_items():
+    """It fills, empties and wraps around, beside a list that a wrong capacity would overwrite."""
+    body = """
+        queue, neighbour, total = [n], [7, 8, 9], 0
+        for step in range(200):
+            for _ in range(1 + (step % 40 < n)):
+                queue.append(step)
+            for _ in range(min(1 + (step % 40 > 39 - n), len(queue))):
+                total = (total * 3 + queue.pop(0)) % 1009
+            if step == 100:
+                queue.insert(0, -1)
+        return (total + sum(queue) + sum(neighbour)) % 1009 + 1
+    """
+    check_compiled(body, 40)
+
+
 def test_reversed_reads_the_length_at_once():
     body = "items = [1, n]\nreturn sum(reversed(items), items.append(50) or 1)"
     check_compiled(body, 5)

@@ -27,8 +27,8 @@ from zlb.kernels.functions.compiler.values import (
 ITEMS_MAX = 2**31 - 1
 """More than any arena holds, and few enough that sizes in bytes cannot overflow."""
 LENGTH = Int(0, ITEMS_MAX)
-CAPACITY_AT, ITEMS_AT, HEADER_BYTES = 8, 16, 24
-"""A list begins with its length."""
+CAPACITY_AT, ITEMS_AT, SKIPPED_AT, HEADER_BYTES = 8, 16, 24, 32
+"""A list begins with its length. Removing its first item only skips a place, which the capacity then leaves out."""
 CAPACITY_MIN = 8
 TOO_LARGE = "such large lists or arrays"
 
@@ -79,8 +79,20 @@ def append(flow: Flow, items: Value, item: Value, /) -> Value:
         _write_header(flow, header, length, flow.emit(f"shl i64 {length}, 1"), moved)
         return NONE
 
+    def move_back(skipped: str) -> Value:
+        first = _load_items(flow, items)
+        start = _offset(flow, first, flow.emit(f"mul i64 {skipped}, {-size}"))
+        used = flow.emit(f"mul i64 {length}, {size}")
+        _call_for_bytes(flow, "llvm.memmove.p0.p0.i64", start, ("ptr", first), used)
+        _write_header(flow, header, length, flow.emit(f"add i64 {length}, {skipped}"), start)
+        return NONE
+
+    def make_room() -> Value:
+        skipped = flow.emit(f"load i64, ptr {_offset(flow, header, SKIPPED_AT)}")
+        return flow.choose(flow.emit(f"icmp eq i64 {skipped}, 0"), grow, lambda: move_back(skipped))
+
     capacity = flow.emit(f"load i64, ptr {_offset(flow, header, CAPACITY_AT)}")
-    flow.choose(flow.emit(f"icmp eq i64 {length}, {capacity}"), grow, lambda: NONE)
+    flow.choose(flow.emit(f"icmp eq i64 {length}, {capacity}"), make_room, lambda: NONE)
     flow.do(f"store i64 {flow.emit(f'add i64 {length}, 1')}, ptr {header}")
     write_list(flow, items, length, item)
     return NONE
@@ -107,7 +119,20 @@ def delete_item(flow: Flow, items: Value, index: Value, /) -> Value:
         _call_for_bytes(flow, "llvm.memmove.p0.p0.i64", gap, ("ptr", source), moved)
         return NONE
 
-    flow.choose(flow.emit(f"icmp ne i64 {later}, 0"), close_gap, lambda: NONE)
+    def skip_first() -> Value:
+        header = items.parts[0]
+        second = _offset(flow, _load_items(flow, items), size)
+        flow.do(f"store ptr {second}, ptr {_offset(flow, header, ITEMS_AT)}")
+        for field, change in (CAPACITY_AT, -1), (SKIPPED_AT, 1):
+            place = _offset(flow, header, field)
+            changed = flow.emit(f"add i64 {flow.emit(f'load i64, ptr {place}')}, {change}")
+            flow.do(f"store i64 {changed}, ptr {place}")
+        return NONE
+
+    def remove() -> Value:
+        return flow.choose(flow.emit(f"icmp eq i64 {at}, 0"), skip_first, close_gap)
+
+    flow.choose(flow.emit(f"icmp ne i64 {later}, 0"), remove, lambda: NONE)
     flow.do(f"store i64 {shorter}, ptr {items.parts[0]}")
     return NONE
 
@@ -183,6 +208,7 @@ def _write_header(flow: Flow, header: str, length: str, capacity: str, address: 
     flow.do(f"store i64 {length}, ptr {header}")
     flow.do(f"store i64 {capacity}, ptr {_offset(flow, header, CAPACITY_AT)}")
     flow.do(f"store ptr {address}, ptr {_offset(flow, header, ITEMS_AT)}")
+    flow.do(f"store i64 0, ptr {_offset(flow, header, SKIPPED_AT)}")
 
 
 def _load_items(flow: Flow, items: Value) -> str:
