@@ -123,8 +123,8 @@ class HeldCalls(KernelCalls):
         """Runs in the thread of `checker`."""
         work = self._unconfirmed.pop(run_id)
         if confirmed := read_result(end.result, work):
-            if false_hits := set(searched.hits).difference(confirmed[1]):
-                self._false_hits.add(false_hits.pop())  # one is enough to reject the report
+            # All of them, because a report may have only a part of the slice.
+            self._false_hits.update(set(searched.hits).difference(confirmed[1]))
             self._end(run_id, searched)
         elif isinstance(end.result, str):
             self._end(run_id, WorkFailed(f"{describe_failure(end.result, work)} while a hit was confirmed"))

@@ -1,0 +1,61 @@
+"""What the keeper of a held search makes of a slice's result. The test plays the peers and the keeper's worker."""
+
+from concurrent.futures import CancelledError
+from contextlib import closing
+from types import SimpleNamespace
+from unittest.mock import MagicMock
+
+import pytest
+
+from zlb.api.held.calls import HeldCalls
+from zlb.api.kernel_calls import Slice
+from zlb.api.slice_call import SliceEnd
+from zlb.api.slice_machines import SliceMachines
+from zlb.core.grid_errors import JobFailed, WorkerLost
+from zlb.core.work import Searched, SearchRange, WorkFailed, make_hits
+
+WORK = SearchRange("sent:puzzle", b"", 0, 20, 100)
+CLAIMED = [(3, b"a"), (7, b"b"), (13, b"c"), (17, b"d")]
+SEARCHED = Searched(20, tuple(make_hits(CLAIMED)), 1)
+
+
+@pytest.fixture
+def confirm():
+    """Yield a function that returns the calls after the keeper's worker has answered for `SEARCHED`."""
+    answers = []
+    checker = SimpleNamespace(start=lambda work, claimed, on_end: answers.append(on_end))
+    with closing(HeldCalls(MagicMock(), MagicMock(), MagicMock(total=20), checker)) as calls:
+
+        def answer(result):
+            calls._answer(Slice(1, WORK), SEARCHED)
+            assert calls.take() is None and "confirming hits from 0 to 19" in calls.explain_wait()
+            answers.pop()(SliceEnd(None, result))
+            return calls
+
+        yield answer
+
+
+def test_each_false_hit_is_refused_alone(confirm):
+    """A slice may span several leases, whose parts are checked one by one."""
+    calls = confirm((20, [(7, b"b"), (17, b"other")], (), ()))
+    assert calls.take() == (1, SEARCHED)
+    assert [n for n, digest in CLAIMED if calls.oracle.confirm([n], [digest])] == [7]
+
+
+def test_a_kernel_that_fails_on_a_claimed_hit_fails_the_slice(confirm):
+    _, outcome = confirm("ZeroDivisionError").take()
+    assert outcome == WorkFailed("ZeroDivisionError while a hit was confirmed")
+
+
+def test_unconfirmed_hits_never_reach_the_coordinator(confirm):
+    assert confirm(CancelledError()).take() is None
+    with pytest.raises(JobFailed, match="cannot run the kernel to confirm hits"):
+        confirm(WorkerLost("killed")).take()
+
+
+def test_the_peers_of_a_quorum_share_its_credit():
+    machines = SliceMachines()
+    credit = dict.fromkeys("abc", 0)
+    for voters in ["ab", "ac"] * 100:
+        credit[machines.choose_credited(list(voters), 10)] += 10
+    assert credit == pytest.approx({"a": 1000, "b": 500, "c": 500}, abs=10)
