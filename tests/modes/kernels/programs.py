@@ -312,6 +312,13 @@ for _ in range(n % 13):
     alias.append($b)
 a = stack.pop($i % len(stack)) + sum(stack)
 
+queue = list($l)
+for k in range(n % 29):
+    queue.append($i)
+    if k % 3:
+        b = queue.pop(0)
+a = sum(queue)
+
 row = $l + [$i]
 row[$i % 2] += $i
 row.insert($i % 9 - 4, $i)
