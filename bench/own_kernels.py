@@ -23,7 +23,14 @@ from importlib.util import find_spec
 from pathlib import Path
 
 import click
-from support import common, own_kernel_grids, own_puzzles, own_puzzles_numba, own_text_puzzles
+from support import (
+    common,
+    detached_kernels,
+    own_kernel_grids,
+    own_puzzles,
+    own_puzzles_numba,
+    own_text_puzzles,
+)
 
 WITH_TWINS = ("java_random", "splitmix64", "fnv32", "fermat", "collatz", "crc32_table", "xorshift32")
 FAST_IN_NUMBA = (
@@ -37,6 +44,7 @@ FAST_IN_NUMBA = (
 )
 TEXT_IN_NUMBA = ("palindrome", "truncatable", "seeded")
 PARTS = ("c", "text", "power", "short", "release", "start", "memory", "python", "peers", "text-peers")
+PARTS += "detached", "slices"
 NEEDS = {"c": "gcc", "power": "gmpy2", "release": "--against"}
 SCRIPT = Path(own_puzzles.__file__)
 CHECKOUT = common.HERE.parent
@@ -140,12 +148,14 @@ def measure_peers(seconds: float) -> dict[str, float]:
     help="Holds an earlier zlb/.",
 )
 @click.option("--overflows", default=10_000_000, show_default=True, help="For the part `memory`.")
+@click.option("--slices", default=1_000_000, show_default=True, help="For the part `slices`.")
 @click.option("--search-seconds", default=60.0, show_default=True, help="Of whole searches.")
 @common.options(rounds=3, seconds=0.3, of="Of each rate.")
 def main(
     parts: tuple[str, ...],
     against: Path | None,
     overflows: int,
+    slices: int,
     search_seconds: float,
     rounds: int,
     seconds: float,
@@ -165,6 +175,8 @@ def main(
     measures["python"] = partial(measure_python, search_seconds)
     measures["peers"] = partial(measure_peers, search_seconds)
     measures["text-peers"] = partial(measure_text_on_peers, search_seconds)
+    measures["detached"] = partial(detached_kernels.compare_rates, search_seconds)
+    measures["slices"] = partial(detached_kernels.measure_growth, slices)
     if missing := [part for part in parts if part not in measures]:
         raise click.UsageError(f"the part {missing[0]} needs {NEEDS[missing[0]]}")
     found = common.measure_parts(measures, parts, rounds)

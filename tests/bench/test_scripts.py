@@ -56,7 +56,7 @@ PARTS = {
     "kernel": ("--only", "by sse2"),
     "jobs": ("--items", "4", "--many", "40", "--waiting", "1", *NO_TIME),
     "overnight": ("--items", "5", "--results", "20", "--megabytes", "2", *NO_TIME),
-    "own_kernels": ("--overflows", "1000", "--search-seconds", "1"),
+    "own_kernels": ("--overflows", "1000", "--slices", "1000", "--search-seconds", "1"),
     "remote_calls": ("zlb",),
     "scale": (
         "--only",
