@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from unittest.mock import patch
 
 import click
 import psutil
@@ -25,6 +26,13 @@ import hashlib, zlb
 def puzzle(n):
     return hashlib.sha256(str(n).encode()).hexdigest().startswith("0000000")
 """
+SINGLE_LEASES = """
+import sys
+if "zlb.api.held.runner" in sys.orig_argv:
+    from unittest.mock import patch
+    patch("zlb.protocols.search.worker.work_queue.WorkQueue._take_neighbours", lambda *_: None).start()
+"""
+"""A `sitecustomize.py`. Without it, the keeper would join hundreds of short subjobs into one slice."""
 SEARCH = "submit", "--algo=puzzle.py", "--all", "--quiet", "--json"
 WARM_UP_S = 5
 """By then, the peers have the compiled kernel in their cache."""
@@ -49,7 +57,9 @@ def compare_rates(seconds: float) -> dict[str, float]:
 
 def measure_growth(slices: int) -> dict[str, float]:
     """Return the most by which the tracker, the keeper and their files have grown, with one integer in each slice."""
-    with _start_servers() as (tracker, servers):
+    Path("sitecustomize.py").write_text(SINGLE_LEASES)
+    paths = os.pathsep.join(filter(None, [os.getcwd(), os.environ.get("PYTHONPATH")]))
+    with _start_servers() as (tracker, servers), patch.dict(os.environ, PYTHONPATH=paths):
         _run(*SEARCH, f"--range=:{2 * slices + 10**5}", "--chunk=1", "--detach", tracker)
         lines = (process for process in psutil.process_iter(["cmdline"]) if process.info["cmdline"])
         folder = f"zlb.api.held.runner {os.getcwd()}"
