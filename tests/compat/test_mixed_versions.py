@@ -14,6 +14,7 @@ from tests.compat.releases import (
     PREVIOUS,
     RELEASE_0_3,
     RELEASE_0_4,
+    RELEASE_0_12,
     SECOND,
     THIRD,
     Installation,
@@ -176,6 +177,15 @@ def test_the_first_release_is_told_to_upgrade(
 
 CALL = "import sys, zlb; print(*zlb.Grid(*sys.argv[1:]).map(abs, range(-3, 0)))"
 TOO_OLD = pytest.mark.parametrize(("release", "version"), [(SECOND, "0.1.0"), (THIRD, "0.2.0")])
+
+
+def test_an_older_tracker_gets_no_kernel_file(releases, tmp_path):
+    client = releases.install(CURRENT)
+    tracker = f"--tracker={releases.install(RELEASE_0_12).serve('tracker').endpoint}"
+    (tmp_path / "puzzle.py").write_text("import zlb\n@zlb.kernel\ndef puzzle(n): return n == 3\n")
+    refused = client.run("submit", f"--algo={tmp_path}/puzzle.py", "--detach", tracker, code=6)
+    assert "needs zlb 0.13.0 or newer on its trackers" in refused.err
+    assert not client.run("jobs", tracker).out
 
 
 @TOO_OLD

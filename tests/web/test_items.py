@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from tests.support.checked_job import Bench
 from tests.support.programs import RUNNING, TRACEBACK, list_jobs, make_status, observe
 from zlb.core.errors import ExitCode, ZlbError
+from zlb.core.job_phase import Running, Waiting
 from zlb.core.job_summary import Attempt, FailureGroup, JobSummary, PageQuery, RunningItem
 from zlb.core.load import Load
 from zlb.jobs.views.local_run import CheckpointRunView
@@ -175,6 +176,23 @@ def test_a_search_at_the_trackers_shows_why_it_waits(coordinator, why):
     builder.update(seen, TrackerPoll(jobs=[replace(report.to_line(0), detail="")]), {}, [])
     (row,) = builder.latest.jobs
     assert why in row["detail"]
+
+
+@pytest.mark.parametrize(
+    ("phase", "why"),
+    [(None, "keeper does not answer"), (Waiting("machine", "a quorum"), "a quorum"), (Running(), "")],
+)
+def test_a_detached_kernel_file_is_one_row_with_its_keepers_reason(phase, why):
+    bench = Bench(nodes=[])
+    bench.pass_time(6)
+    line = ReportedJob(describe_job(bench.core, bench.now), 0, "").to_line(0)
+    line = replace(line, job="j-222222", kernel="sent:puzzle", detail="")
+    folder = replace(SUMMARY, progress=replace(SUMMARY.progress, search=line.job, is_detached=True))
+    seen = observe([], programs=list_jobs(make_status(job=JOB, search=line.job, is_detached=True)))
+    builder = SnapshotBuilder()
+    builder.update(seen, TrackerPoll(jobs=[line]), {}, [folder.in_phase(phase)] if phase else [])
+    (row,) = builder.latest.jobs
+    assert row["job"] == line.job and why in row["detail"] and bool(why) == bool(row["detail"])
 
 
 def test_a_sent_kernel_counts_integers_and_hits_instead_of_calls():

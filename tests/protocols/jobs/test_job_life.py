@@ -122,6 +122,15 @@ def test_an_older_keeper_gets_no_project():
     assert explain_refusals(offers, has_project=True, has_parts=True).keys() == offers.keys()
 
 
+def test_an_older_keeper_gets_no_search():
+    fields = "desk", bytes(32), "", True, 0, "/state"
+    offers = {"old": KeeperOffer(*fields), "new": KeeperOffer(*fields, holds_searches=True)}
+    assert explain_refusals(offers) == {}
+    assert explain_refusals(offers, is_search=True) == {
+        "old": "a search with a kernel file needs zlb 0.13.0 or newer there"
+    }
+
+
 def test_a_retry_forgets_why_the_keeper_had_stopped_the_job():
     retried = life.apply_action(life.fail_job(life.JobControl(), "its grant has expired"), "retry", None)
     assert life.find_ending(life.apply_action(retried, "cancel", None)) == Cancelled()
