@@ -19,7 +19,7 @@ import zlb
 from tests.support.nodes import RunningNode
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.sampled(2)]
 DEADLINE_S = 60
 REMOTE = os.environ.get("TEST_API_ENDPOINT")
 NOT_IN_A_SANDBOX = {

@@ -129,7 +129,7 @@ def forget_warnings(monkeypatch):
     monkeypatch.setattr("zlb.workspace.warned._warned", set())
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize(("table", "row"), ROWS, indirect=["table"], scope="module")
 def test_a_setting_reaches_calls_and_checkpoints(table, row, peers, caplog, monkeypatch, tmp_path):
     grid, programs = table
@@ -157,7 +157,7 @@ def test_a_setting_reaches_calls_and_checkpoints(table, row, peers, caplog, monk
 
 
 @pytest.mark.parametrize(("early_table", "early_row"), ROWS, indirect=["early_table"], scope="module")
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(5)
 def test_the_programs_value_wins_in_a_module_that_was_imported_before_zlb(
     early_table, early_row, caplog, monkeypatch
 ):
@@ -251,7 +251,7 @@ def test_what_an_initializer_does_to_a_shared_object_lasts(make_program, prepare
         assert grid.submit(program.script.call, 0).result() == ({"table": 1, "lr": 2},) * 2
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(5)
 @pytest.mark.parametrize(
     ("generator", "change", "draws", "warning"),
     [

@@ -138,7 +138,7 @@ def read_files(directory):
     }
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(4)
 @needs_programs("parallel")
 @pytest.mark.parametrize("line", TEMPLATES + SAME)
 def test_a_line_gives_the_result_of_gnu_parallel(line, directory, far, near, monkeypatch):

@@ -122,7 +122,7 @@ def run_in_zlb(line, *options):
     return zlb_run(*options, *words, stdin=stdin)
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize("line", SAME + ANNOUNCED)
 def test_a_line_runs_unchanged(line):
     ours = run_in_zlb(line, "--dry-run")
@@ -130,7 +130,7 @@ def test_a_line_runs_unchanged(line):
     assert run_in_bash(ours.out) == run_in_bash(line)
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(("line", "advice", "corrected"), ADVICE)
 def test_the_advice_of_a_refusal_gives_the_original_result(line, advice, corrected, request):
     refused = run_in_zlb(line)

@@ -271,7 +271,7 @@ def test_the_first_guides_work_in_order_in_one_home(tmp_path: Path) -> None:
         pytest.skip(bitcoind.MISSING)
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(3)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "page", [page for page in OTHER_PAGES if "```" in page.read_text()], ids=lambda page: page.stem

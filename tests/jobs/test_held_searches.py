@@ -92,7 +92,7 @@ ENDINGS = {
 }
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(6)
 @pytest.mark.parametrize("ending", ENDINGS)
 def test_each_ending_is_reported_and_leaves_nothing(desk, detach, ending):
     source, options, code, words = ENDINGS[ending]

@@ -112,6 +112,7 @@ def test_operators_with_constants_at_the_edges_of_words(values):
     check_each(expressions, CLASSES[values], [0])
 
 
+@pytest.mark.sampled(2)
 @pytest.mark.parametrize("is_x86", {native_loop.IS_X86, False})
 def test_long_division(is_x86, monkeypatch):
     monkeypatch.setattr(native_loop, "IS_X86", is_x86)

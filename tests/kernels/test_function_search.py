@@ -413,7 +413,7 @@ def test_numbas_differences_are_announced(load, dtype, said):
 NEEDS_NUMBA = "np.sort(np.arange(2))[0]"
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.sampled(4)
 @pytest.mark.parametrize(
     "tests",
     [

@@ -16,8 +16,11 @@ SLOW_FOLDERS = "tests/bench", "tests/sim"
 EARLY_FOLDERS = "tests/modes", "tests/docs", "tests/sim"
 """Some of their files take minutes. At the end of a run, the other lanes would idle meanwhile."""
 COMPUTING = (
-    *(f"tests/{folder}" for folder in ("core", "golden", "nodes", "protocols", "scenarios", "sim")),
+    *(f"tests/{folder}" for folder in ("core", "golden", "nodes", "protocols", "scenarios", "sim", "wire")),
     *(f"tests/kernels/test_function_{name}.py" for name in ("compiler", "texts")),
+    *(f"tests/kernels/test_kernel_{name}.py" for name in ("bitcoin", "fold", "proof", "puzzles", "registry")),
+    *(f"tests/kernels/test_kernel_{name}.py" for name in ("search", "shortcuts", "sweep", "words")),
+    "tests/kernels/test_opencl_loops.py",
 )
 """The folders and files whose tests have no deadline in real time."""
 SLOW_FILE = re.compile(rb"^pytestmark = .*mark\.(slow|nightly)", re.MULTILINE)

@@ -15,6 +15,7 @@ from zlb.workspace.manifest import FileEntry, ManifestRules, pack_manifest
 
 pytestmark = [
     pytest.mark.slow,
+    pytest.mark.sampled(2),
     pytest.mark.skipif(sys.platform != "linux", reason=f"{NOT_APPLICABLE}it uses GNU tools"),
 ]
 

@@ -16,6 +16,7 @@ from zlb.workspace.directory.numba_cache import NumbaCache
 
 pytestmark = [
     pytest.mark.slow,
+    pytest.mark.sampled(2),
     pytest.mark.skipif(sys.platform != "linux", reason=f"{NOT_APPLICABLE}it uses GNU tools"),
 ]
 

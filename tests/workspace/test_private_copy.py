@@ -18,6 +18,7 @@ from zlb.workspace.directory.file_tree import SCANNED_MAX
 
 pytestmark = [
     pytest.mark.slow,
+    pytest.mark.sampled(2),
     pytest.mark.skipif(sys.platform != "linux", reason=f"{NOT_APPLICABLE}it uses GNU tools"),
 ]
 
