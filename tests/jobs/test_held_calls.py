@@ -24,7 +24,7 @@ def confirm():
     """Yield a function that returns the calls after the keeper's worker has answered for `SEARCHED`."""
     answers = []
     checker = SimpleNamespace(start=lambda work, claimed, on_end: answers.append(on_end))
-    with closing(HeldCalls(MagicMock(), MagicMock(), MagicMock(total=20), checker)) as calls:
+    with closing(HeldCalls(MagicMock(), MagicMock(), MagicMock(total=20), checker, ())) as calls:
 
         def answer(result):
             calls._answer(Slice(1, WORK), SEARCHED)
@@ -51,6 +51,23 @@ def test_unconfirmed_hits_never_reach_the_coordinator(confirm):
     assert confirm(CancelledError()).take() is None
     with pytest.raises(JobFailed, match="cannot run the kernel to confirm hits"):
         confirm(WorkerLost("killed")).take()
+
+
+@pytest.mark.parametrize(("peer", "is_patient"), [("volunteer", True), ("trusted", False)])
+def test_only_a_trusted_peers_failure_can_end_the_search(peer, is_patient, monkeypatch):
+    """A patient call waits for a further machine. Any other fails if none is left."""
+    make_call = MagicMock(side_effect=lambda *_: MagicMock())
+    monkeypatch.setattr("zlb.api.kernel_calls.SliceCall", make_call)
+    queue = MagicMock()
+    queue.find_referee().is_volunteer = "volunteer".__eq__
+    caught = [SimpleNamespace(node="liar")]
+    with closing(HeldCalls(queue, MagicMock(), MagicMock(total=20), None, caught)) as calls:
+        calls.run(1, WORK)
+        (first,) = calls._slices
+        make_call.call_args.args[-1](SliceEnd(first, "ZeroDivisionError", peer))
+        assert calls.take() is None
+    *_, terms, machines, _ = make_call.call_args.args
+    assert (terms.is_patient, terms.avoided, machines.avoided) == (is_patient, {peer}, {"liar"})
 
 
 def test_the_peers_of_a_quorum_share_its_credit():

@@ -1,6 +1,7 @@
 """`zlb-submit --algo FILE.py --detach` with real processes. `bin/compare kernels --having detached` adds volunteers."""
 
 import json
+import os
 import re
 import time
 from contextlib import suppress
@@ -16,6 +17,7 @@ from tests.support.processes import Peer, Tracker, free_endpoints
 from tests.support.waiting import wait_until
 from zlb.core.limits import GRANT_NS, SECOND
 from zlb.drivers.curve import own_curve_key
+from zlb.jobs.expiry import release_expired
 from zlb.jobs.folder import JobFolder
 from zlb.membership.bans import Ban, save_ban
 from zlb.membership.grid_owner import create_grid
@@ -179,6 +181,8 @@ def test_it_runs_under_a_grant_that_retry_renews(internet, tmp_path, spawn):
     expired = replace(expired, signature=own_key(laptop.state_dir).sign(expired.signed))
     kept.change_control(lambda control: replace(control, grant=expired))
     lab.wait_until(lambda: "grant has expired" in read_status()["detail"])
+    os.utime(kept.path, (0, 0))
+    release_expired(kept.state_dir)  # as after a month
     assert "only zlb retry on" in lab.zlb("owner", "retry", job, tracker, code=6).err
 
     assert "grant ends on" in lab.zlb("laptop", "retry", job, tracker).err

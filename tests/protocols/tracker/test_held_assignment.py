@@ -70,3 +70,10 @@ def test_a_peer_that_an_older_leader_appoints_leaves_the_search_open():
     office.begin(kernel="sent:puzzle")
     office.answer()
     assert (office.core.jobs, office.registry.jobs["j"].status) == ([], Status.RUNNING)
+
+
+def test_a_holder_needs_the_permission_for_its_kernel(throne):
+    throne.duties._may_coordinate = lambda node, kernel: not kernel
+    throne.beat(HOLDER, listen="", slots=0)
+    throne.settle()
+    assert throne.coordinators() == [""]

@@ -17,6 +17,7 @@ from zlb.core.events import Event, WorkerAccused
 from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.core.ids import RunId
 from zlb.core.work import Oracle, Outcome, Searched, SearchRange, WorkFailed
+from zlb.protocols.tracker.commands import Accusation
 from zlb.search.direct_search import MAY_VARY
 
 NO_INTEGERS = SearchRange("", b"", 0, 0, 0)
@@ -52,8 +53,17 @@ class HeldCalls(KernelCalls):
     The coordinator has no kernel. So a result waits for `checker`, and the `oracle` only remembers the false hits.
     """
 
-    def __init__(self, queue: CallQueue, spec: CallSpec, tally: CallTally, checker: HitChecker) -> None:
+    def __init__(
+        self,
+        queue: CallQueue,
+        spec: CallSpec,
+        tally: CallTally,
+        checker: HitChecker,
+        accused: Sequence[Accusation],
+    ) -> None:
         super().__init__(queue, queue.hold(), spec, tally)
+        for accusation in accused:
+            self._machines.avoid(accusation.node)
         referee = queue.find_referee()
         assert referee is not None, "a held search runs only on peers"
         self.referee = referee
@@ -66,9 +76,6 @@ class HeldCalls(KernelCalls):
         self._failed_when_trusted: set[RunId] = set()
         self._may_vary = False
         """Whether a trusted machine has reported a false hit. Others may well do the same."""
-
-    def avoid(self, peer: str) -> None:
-        self._machines.avoid(peer)
 
     def explain_wait(self) -> str:
         """Return why no slice ends, if that is known. For any thread."""

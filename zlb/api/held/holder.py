@@ -126,12 +126,9 @@ class Holder(logging.Handler):
         tally = machines.queue.tallies.add_map(line.name or first.progress.name, line.size)
         tally.resume(replace(first.progress, total=line.size))
         tally.search = line.job
-        calls = self._calls = HeldCalls(
-            machines.queue, _without_journal(machines.read_spec()), tally, checker
-        )
-        for accusation in self._view.accused:
-            calls.avoid(accusation.node)
-        return calls
+        spec = _without_journal(machines.read_spec())
+        self._calls = HeldCalls(machines.queue, spec, tally, checker, self._view.accused)
+        return self._calls
 
     def _note_obstacle(self, summary: JobSummary) -> None:
         self._obstacle = summary.detail
