@@ -43,8 +43,20 @@ FAST_IN_NUMBA = (
     "queue",
 )
 TEXT_IN_NUMBA = ("palindrome", "truncatable", "seeded")
-PARTS = ("c", "text", "power", "short", "release", "start", "memory", "python", "peers", "text-peers")
-PARTS += "detached", "slices"
+PARTS = (
+    "c",
+    "text",
+    "power",
+    "short",
+    "release",
+    "start",
+    "memory",
+    "python",
+    "peers",
+    "text-peers",
+    "detached",
+    "slices",
+)
 NEEDS = {"c": "gcc", "power": "gmpy2", "release": "--against"}
 SCRIPT = Path(own_puzzles.__file__)
 CHECKOUT = common.HERE.parent
