@@ -47,7 +47,7 @@ def test_an_unusable_file_is_a_usage_error(search, source, name, reason) -> None
 @pytest.mark.parametrize(
     ("option", "advice"),
     [
-        ("--detach", "--checkpoint FILE, or install"),
+        ("--priority=3", "peers share their slots equally"),
         ("--deadline=1m", "use --timeout"),
         ("--certificate=proof", "needs an installed kernel"),
         ("--verify=spot", "needs --volunteers"),
