@@ -127,7 +127,8 @@ def _run_attached(tracker: str, seconds: float) -> int:
 
 
 def _measure_memory(processes: list[psutil.Process]) -> int:
-    return sum(process.memory_info().rss for process in processes)
+    """Leave out mapped files, whose pages the system may drop at any time."""
+    return sum(memory.rss - memory.shared for memory in (process.memory_info() for process in processes))
 
 
 def _measure_disk() -> int:
