@@ -22,7 +22,8 @@ SLOW_LINES = f"""\
             return {{lie}}
         return n % 5 == 2
 """
-LIES = {"false hits": "n % 5 == 3", "skipped hits": "False"}
+LIES = {"false hits": "2 * (n % 5 in (2, 3))", "skipped hits": "False"}
+"""The first also falsifies the true hits. Only a quorum could notice a short slice that merely lacks one."""
 FAULTS = (
     *("keeper reboot", "tracker reboot", "reboot", "tracker rolled back", "volunteers leave"),
     *("pause", "retry", "cancel", "cancel, keeper off"),
