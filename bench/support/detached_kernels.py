@@ -17,6 +17,8 @@ import psutil
 
 from tests.support.ports import free_ports
 from zlb.core.errors import ExitCode
+from zlb.core.ids import Endpoint
+from zlb.membership.grid_owner import create_grid
 
 ZLB = sys.executable, "-P", "-m", "zlb"
 PEERS = 2
@@ -59,7 +61,7 @@ def measure_growth(slices: int) -> dict[str, float]:
     """Return the most by which the tracker, the keeper and their files have grown, with one integer in each slice."""
     Path("sitecustomize.py").write_text(SINGLE_LEASES)
     paths = os.pathsep.join(filter(None, [os.getcwd(), os.environ.get("PYTHONPATH")]))
-    with _start_servers() as (tracker, servers), patch.dict(os.environ, PYTHONPATH=paths):
+    with patch.dict(os.environ, PYTHONPATH=paths), _start_servers() as (tracker, servers):
         _run(*SEARCH, f"--range=:{2 * slices + 10**5}", "--chunk=1", "--detach", tracker)
         lines = (process for process in psutil.process_iter(["cmdline"]) if process.info["cmdline"])
         folder = f"zlb.api.held.runner {os.getcwd()}"
@@ -87,6 +89,7 @@ def _start_servers() -> Iterator[tuple[str, list[psutil.Process]]]:
     """Yield the option that names the tracker, and the servers. Their state lies in the current directory."""
     Path("puzzle.py").write_text(SOURCE)
     first, *others = (f"tcp://127.0.0.1:{port}" for port in free_ports(1 + PEERS))
+    create_grid(Path.cwd(), Endpoint(others[0]), None, "bench", is_open=False)
     tracker = f"--tracker={first}"
     with ExitStack() as stack:
         servers = [stack.enter_context(_serve("leads", "tracker", f"--listen={first}"))]

@@ -4,7 +4,6 @@ import json
 import os
 import re
 import time
-from contextlib import suppress
 from pathlib import Path
 
 import psutil
@@ -37,19 +36,24 @@ def list_runners(state_dir):
 
 
 @pytest.fixture
-def tracker(desk, spawn):
+def hub(desk):
+    """Make a grid on loopback, and return where its peer has to listen."""
     (endpoint,) = free_endpoints(1)
-    spawn(Tracker, "zlb.cli.commands.tracker", "--listen", endpoint, more=desk.environment).wait_for("leads")
-    yield endpoint
-    for runner in list_runners(desk.state_dir):
-        with suppress(psutil.NoSuchProcess):
-            runner.kill()
+    create_grid(desk.state_dir, endpoint, None, "otter", is_open=False)
+    return endpoint
 
 
 @pytest.fixture
-def detach(desk, tracker, peer):
-    """Submit a kernel to a tracker and a peer of this machine, which has no grid."""
-    peer("--simd", "hashlib", "--tracker", tracker, more=desk.environment)
+def tracker(desk, spawn):
+    (endpoint,) = free_endpoints(1)
+    spawn(Tracker, "zlb.cli.commands.tracker", "--listen", endpoint, more=desk.environment).wait_for("leads")
+    return endpoint
+
+
+@pytest.fixture
+def detach(desk, hub, tracker, peer):
+    """Submit a kernel to a tracker and a peer of this machine."""
+    peer("--simd", "hashlib", listen=hub, more=desk.environment)
 
     def submit(source, *options, code=0):
         Path("puzzle.py").write_text(source)
@@ -112,13 +116,16 @@ def test_a_keeper_that_cannot_load_the_kernel_refuses_it_at_once(desk, detach):
     await_tidiness(desk.state_dir)
 
 
-def test_in_a_grid_without_a_peer_it_is_refused_and_nothing_is_left(desk, spawn):
-    hub, endpoint = free_endpoints(2)
-    create_grid(desk.state_dir, hub, None, "otter", is_open=False)
-    spawn(Tracker, "zlb.cli.commands.tracker", "--listen", endpoint, more=desk.environment).wait_for("leads")
+def test_without_a_peer_it_is_refused_and_nothing_is_left(desk, hub, tracker):
     Path("puzzle.py").write_text(SEVENS)
     refusal = desk("submit", "--algo=puzzle.py", "--detach", code=5).err
     assert "Start zlb peer" in refusal and "zlb cancel" not in refusal
+    assert not desk("jobs").out and not any(desk.state_dir.glob("jobs/*"))
+
+
+def test_without_a_grid_it_is_a_usage_error_as_in_earlier_releases(desk, tracker):
+    Path("puzzle.py").write_text(SEVENS)
+    assert "run zlb grid create" in desk("submit", "--algo=puzzle.py", "--detach", code=2).err
     assert not desk("jobs").out and not any(desk.state_dir.glob("jobs/*"))
 
 

@@ -19,7 +19,6 @@ from zlb.core.limits import SECOND
 from zlb.jobs.control import sign_grant
 from zlb.jobs.dismissals import add_dismissal
 from zlb.jobs.folder import JOB_ID, JobFolder
-from zlb.jobs.views.local_run import FolderRunView
 from zlb.jobs.views.lookup import JobFinder
 from zlb.nodes.job_asker import Ask
 from zlb.protocols.tracker.queries import JobLine
@@ -50,15 +49,8 @@ class SearchKeeper:
         folder = JobFolder.locate(self._state_dir, self._job)
         return folder if folder.is_collected_here() and folder.read_record().is_held else None
 
-    def _open_without_grid(self) -> FolderRunView | None:
-        """Without keys, a peer answers for no job. This machine is then the keeper, and starts the runner itself."""
-        folder = self.find_folder()
-        return FolderRunView(folder) if folder and not folder.read_record().submitter else None
-
     def read_summary(self) -> JobSummary | None:
         """Return None if the keeper does not answer."""
-        if run := self._open_without_grid():
-            return run.read_summary()
         for reply in self._ask(ListRuns(self._job)):
             for summary in reply.jobs:
                 return summary
@@ -69,9 +61,6 @@ class SearchKeeper:
 
     def order(self, action: JobAction, grant: JobGrant | None = None) -> None:
         """Raise `Unreachable` if no peer has the folder."""
-        if run := self._open_without_grid():
-            run.control(action)
-            return
         refusals = [reply.refusal for reply in self._ask(ControlRun(self._job, action, grant))]
         if "" in refusals:
             return

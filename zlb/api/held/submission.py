@@ -25,6 +25,7 @@ from zlb.jobs.views.lookup import JobFinder
 from zlb.maps.checkpoint.map_keys import MapCode
 from zlb.maps.plan import MapPlan, MapRequest
 from zlb.maps.work_kind import FUNCTIONS
+from zlb.membership.grid_membership import find_grid
 from zlb.membership.grid_target import GridTarget, find_grid_peers
 from zlb.protocols.tracker.commands import OPEN
 from zlb.protocols.tracker.queries import WatchJob
@@ -37,6 +38,10 @@ from zlb.search.wait_reasons import explain_old_trackers
 START_S = 20.0
 """How long to wait for the keeper to begin. It may have to install a Python first."""
 POLL_S = 0.1
+NEEDS_GRID = (
+    "--detach with a kernel file needs a grid, also on one machine: "
+    "stop the peer and the tracker, run zlb grid create, which runs a peer, and start the tracker again"
+)
 
 log = logging.getLogger("zlb")
 
@@ -64,6 +69,8 @@ class HeldSubmission(TrackedSearch):
         self.trackers.list_peers()
         if why := explain_old_trackers(self.trackers):
             raise ZlbError(f"the search {why}", ExitCode.FAILED)
+        if find_grid(self._target.state_dir) is None:  # without keys, a peer answers for no job
+            raise ZlbError(NEEDS_GRID, ExitCode.USAGE)
         with ExitStack() as on_failure:
             on_failure.callback(self._keeper.give_up)
             self._store()
