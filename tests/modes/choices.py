@@ -3,6 +3,7 @@
 import dataclasses
 import json
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from random import Random
 
 
@@ -50,3 +51,13 @@ def list_resets(value) -> dict:
     """Return the simplest values of the fields that differ from them."""
     changed = list_changes(value)
     return {field.name: field.default for field in list_choices(value) if field.name in changed}
+
+
+def draw_valid(kind, seed: int, without: Sequence[str] = ()):
+    """Return `kind(seed)` with each of the seed's changes that keeps it valid."""
+    drawn = kind(seed)
+    for change in draw_changes(kind, seed, without):
+        changed = replace(drawn, **change)
+        if changed.is_valid():
+            drawn = changed
+    return drawn

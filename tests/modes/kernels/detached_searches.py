@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from pathlib import Path
 
-from tests.modes.choices import choice, draw_changes, flag, list_changes, list_resets
+from tests.modes.choices import choice, draw_valid, flag, list_changes, list_resets
 from tests.modes.kernels.whole_searches import WHOLE, Expected, WholeSearch, prepend
 
 DETACHED = "detached"
@@ -100,9 +100,4 @@ class DetachedSearch:
 
 
 def draw_detached_search(seed: int, without: Sequence[str] = ()) -> DetachedSearch:
-    search = DetachedSearch(seed)
-    for change in draw_changes(DetachedSearch, seed, without):
-        changed = replace(search, **change)
-        if changed.is_valid():
-            search = changed
-    return search
+    return draw_valid(DetachedSearch, seed, without)

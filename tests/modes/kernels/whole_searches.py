@@ -9,7 +9,7 @@ from functools import cached_property, partial
 from itertools import groupby
 from typing import NamedTuple
 
-from tests.modes.choices import choice, draw_changes, flag, list_changes, list_resets
+from tests.modes.choices import choice, draw_valid, flag, list_changes, list_resets
 from tests.modes.kernels.programs import DrawnKernel, draw_kernel
 from tests.modes.kernels.texts import TEXT_PARAMETERS
 
@@ -214,12 +214,7 @@ class WholeSearch:
 
 
 def draw_whole_search(seed: int, without: Sequence[str] = ()) -> WholeSearch:
-    search = WholeSearch(seed)
-    for change in draw_changes(WholeSearch, seed, without):
-        changed = replace(search, **change)
-        if changed.is_valid():
-            search = changed
-    return search
+    return draw_valid(WholeSearch, seed, without)
 
 
 def prepend(source: str, lines: str) -> str:
