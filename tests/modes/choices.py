@@ -3,7 +3,6 @@
 import dataclasses
 import json
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from random import Random
 
 
@@ -57,7 +56,7 @@ def draw_valid(kind, seed: int, without: Sequence[str] = ()):
     """Return `kind(seed)` with each of the seed's changes that keeps it valid."""
     drawn = kind(seed)
     for change in draw_changes(kind, seed, without):
-        changed = replace(drawn, **change)
+        changed = dataclasses.replace(drawn, **change)
         if changed.is_valid():
             drawn = changed
     return drawn

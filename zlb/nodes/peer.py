@@ -168,7 +168,6 @@ class Peer(MonitoredNode):
         self.config = config
         self._setup = setup
         self.life = PeerLife(config.idle_ns_max)
-        self._trust = {} if trust is None else trust
         self._to_me: deque[Message] = deque()
         """Messages between our own coordinators and our worker."""
         self._others_due_at: int | None = None
@@ -217,7 +216,7 @@ class Peer(MonitoredNode):
             self.trackers.client,
             rng,
             adverts,
-            self._trust,
+            trust,
             links=self._offer_link_facts(),
             loaded_version=setup.loaded_version,
         )
@@ -574,8 +573,8 @@ class Peer(MonitoredNode):
             self.tasks.on_hearsay(src, hearsay)
         else:
             self._absorb(now, self.tasks.on_resting(now, src))
-        if src in self._trust:
-            self.tasks.on_trust(src, float(self._trust[src].accepted))
+        if src in self.coordinators.trust:
+            self.tasks.on_trust(src, float(self.coordinators.trust[src].accepted))
 
     def _on_heartbeat_ack(self, now: int, src: NodeId, message: HeartbeatAck) -> None:
         self._absorb(now, self.registration.on_heartbeat_ack(now, src, message))
@@ -620,9 +619,8 @@ class Peer(MonitoredNode):
         self._absorb(now, self.worker.on_open_jobs(now, {JobId(job.job) for job in roster.jobs}))
         self.trackers.dial(now)
         held = self.worker.jobs  # whose results we may have: their coordinators come first
-        leased = [
-            job for job in roster.jobs if not find_held_search(job.node)
-        ]  # a holder sends calls instead
+        # A holder sends calls instead of leases.
+        leased = [job for job in roster.jobs if not find_held_search(job.node)]
         first = sorted(leased, key=lambda job: (job.job not in held, -job.priority))
         self.neighbours.seek(job.node for job in first[:COORDINATORS_DIALLED_MAX])
         coordinators = [Endpoint(job.listen) for job in first if job.node != self.me]

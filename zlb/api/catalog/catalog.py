@@ -147,9 +147,8 @@ class Catalog:
 
     def open(self, job: str) -> JobHandle:
         """Return the job with this id. Whether trackers have such a search shows only when they are asked."""
-        if JOB_ID.fullmatch(job) and self._notes.has_open(
-            search := name_search(job)
-        ):  # a keeper's log has this id
+        search = name_search(job)  # a keeper's log names a held search by its folder
+        if JOB_ID.fullmatch(job) and self._notes.has_open(search):
             job = search if self._open_keeper(search).find_folder() else job
         if RUN_ID.fullmatch(job):
             return self.open_run(job)

@@ -74,9 +74,8 @@ class HeldRunner:
                 self._holder.stop()
         failure = self._holder.failure if self._holder else None
         if is_over or not self._folder.exists():
-            with suppress(
-                PermissionError
-            ):  # Windows: its log is open. What is left has no record, and is pruned
+            # On Windows, the folder's log is open. What is left has no record, and is pruned.
+            with suppress(PermissionError):
                 self._folder.remove()
         elif isinstance(failure, ZlbError | DamagedInput):
             self._folder.change_control(partial(fail_job, why=humanize.clip(str(failure))))

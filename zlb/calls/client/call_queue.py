@@ -21,7 +21,7 @@ import threading
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Literal, Protocol
 
 from zlb.calls.client.attempt_log import AttemptLog
 from zlb.calls.client.options import Options
@@ -176,9 +176,8 @@ class CallQueue:
         self.state_lock = threading.RLock()
         """Guards the state of each `Call`. Nothing is called while it is held."""
         self._open: dict[BatchSource, None] = {}
-        self._shut = False
-        self._has_drained = False
-        """Whether a thread has found all work ended after the shutdown. Only that one closes the runner."""
+        self._phase: Literal["open", "draining", "drained"] = "open"
+        """`shutdown` begins the draining. The thread that ends it, by finding no work left, closes the runner."""
         self._holds: set[QueueHold] = set()
         self._is_close_due = False
         """Whether the runner is to be closed, or has been. The former lasts while there are holds."""
@@ -195,7 +194,7 @@ class CallQueue:
 
     def check_open(self) -> None:
         """Raise `RuntimeError` if no more calls are taken."""
-        if self._shut:
+        if self._phase != "open":
             raise RuntimeError("cannot schedule new futures after shutdown")
         check_not_exiting()
 
@@ -318,14 +317,14 @@ class CallQueue:
     def end(self, work: BatchSource) -> None:
         """Nothing of this work is left to run."""
         # `submit` holds the lock most of the time, and waiting for it would cost two thread switches per call.
-        # `shutdown` sets the flag before it reads `_open`, so at least one of the two sees that nothing is left.
+        # `shutdown` sets the phase before it reads `_open`, so at least one of the two sees that nothing is left.
         self._open.pop(work, None)
-        if not self._shut:
+        if self._phase == "open":
             return
         with self._lock:
-            is_last = not self._open and not self._has_drained
+            is_last = not self._open and self._phase == "draining"
             if is_last:
-                self._has_drained = True
+                self._phase = "drained"
                 self._changed.notify_all()
         if is_last:
             self._close()
@@ -337,9 +336,11 @@ class CallQueue:
         if wait and cancel_waiting and not cancel_running and self._open and self._runner is not None:
             self._runner.fill_slots()
         with self._lock:
-            self._shut = True
+            if self._phase == "open":
+                self._phase = "draining"
             left = list(self._open.copy())
-            self._has_drained |= not left
+            if not left:
+                self._phase = "drained"
             self._changed.notify_all()
         if not left:
             self._close()

@@ -132,7 +132,6 @@ class HttpExchange:
         self._is_uploading = request.has_body
         """Whether the end of the request has yet to be written to a backend."""
         self._keep_alive = request.keep_alive
-        self._is_chunking = False
         self._body_bytes = 0
 
     # -- choosing a backend
@@ -162,9 +161,8 @@ class HttpExchange:
             preferred = self._find_preferred(now, pool)
 
         route = None
-        if pool.has_slots and (
-            request.is_websocket or self._lists_models or self._probed
-        ):  # none needs a slot
+        needs_no_slot = request.is_websocket or self._lists_models or self._probed
+        if pool.has_slots and needs_no_slot:
             avoided = self._tried + pool.list_unready(now)
             route = router.begin(now, request.method, request.path, avoided, preferred, pool)
         if route is None and (not pool.has_slots or request.is_websocket):
@@ -211,10 +209,8 @@ class HttpExchange:
         part = pool.models.get("")
         if part is None or not part.is_up(now, self._tried):
             return pool
-        if (
-            self._request.method == "OPTIONS"
-        ):  # the preflight for a model must not wait for other lines' slots
-            return pool
+        if self._request.method == "OPTIONS":
+            return pool  # the preflight for a model must not wait for other lines' slots
         if self._find_login(now, part):
             return part
         if self._find_login(now, pool):
@@ -430,7 +426,7 @@ class HttpExchange:
         body = b"".join(response.body)
         response.body.clear()
         self._body_bytes += len(body)
-        if self._is_chunking:
+        if self._is_chunked(response):
             body = encode_chunk(body, response.is_complete, response.trailers)
         if not response.is_complete:
             self._client.write(head + body)
@@ -471,25 +467,25 @@ class HttpExchange:
         """Decide how the response is delimited, and whether the client's connection survives it. Return its head."""
         self._response = response
         request = self._request
-        is_http_11 = request.version == "1.1"
         head = response.head
         if self._proxy.is_draining or request.error is not None:
             self._keep_alive = False
         if not request.is_complete and response.status >= 300:
-            self._keep_alive = (
-                False  # the client may not send the rest, and its next request would be taken for it
-            )
-        if not response.is_sized:
-            if is_http_11:
-                self._is_chunking = True
-                head += announce_chunks(response.controls)
-            else:
-                self._keep_alive = False
+            # The client may not send the rest, and its next request would be taken for it.
+            self._keep_alive = False
+        if self._is_chunked(response):
+            head += announce_chunks(response.controls)
+        elif not response.is_sized:
+            self._keep_alive = False
         if not self._keep_alive:
             return head + b"Connection: close\r\n\r\n"
-        if not is_http_11:
+        if request.version != "1.1":
             return head + b"Connection: keep-alive\r\n\r\n"
         return head + b"\r\n"
+
+    def _is_chunked(self, response: HttpResponse) -> bool:
+        """Return whether the client gets the body in chunks. HTTP/1.0 has none, so the connection's end delimits it."""
+        return not response.is_sized and self._request.version == "1.1"
 
     def _open_tunnel(self, response: HttpResponse) -> None:
         is_websocket = response.controls.get(b"upgrade", b"").lower() == b"websocket"
@@ -591,7 +587,7 @@ class HttpExchange:
         """End the client's connection in the middle of a response."""
         now = monotonic_ns()
         self._end(now, self._response.status)
-        is_delimited = self._response.is_sized or self._is_chunking
+        is_delimited = self._response.is_sized or self._is_chunked(self._response)
         if is_delimited and not self._client.is_congested:
             self._client.end_response(now, b"", keep_alive=False)
         else:

@@ -213,7 +213,8 @@ class LoopChoice:
         reasons = list(program.flow.reasons)
         needs_text = [reason for reason in reasons if reason.cause is Cause.TEXT]
         may_widen = any(reason.cause is Cause.OVERFLOW for reason in reasons)
-        if program.can_finish or (may_widen and not needs_text and not plan.has_text):
+        has_text = needs_text or plan.has_text
+        if program.can_finish or (may_widen and not has_text):
             return program
         unsupported = [reason for reason in reasons if reason.cause is Cause.UNSUPPORTED]
         endless = Reason(Cause.UNUSUAL, "a function that never returns", self._translator.place)

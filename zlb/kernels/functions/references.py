@@ -36,9 +36,8 @@ class KernelVariables:
         """Return the variables that now have another value, except those that the kernel assigns itself."""
         now = list(_walk(self._function))
         reached = [value for _, value in self._references if type(value) is FunctionType]
-        functions = [
-            one for one in reached if one.__name__ != "__init__"
-        ]  # which assigns only to a new object
+        # A constructor assigns only to a new object.
+        functions = [one for one in reached if one.__name__ != "__init__"]
         steps = [
             step
             for one in functions
@@ -95,7 +94,7 @@ def _walk(function: object) -> Iterator[Reference]:
 
 
 def _list_members(name: str, value: Any, attributes: frozenset[str]) -> list[Reference]:
-    """It asks only an object's class, because a lazy object would load on any attribute."""
+    """Return what a value refers to, without loading lazy attributes."""
     kind = type(value)
     if issubclass(kind, UserFunction):
         return [Reference(name, value.function)]
@@ -151,4 +150,6 @@ def _list_code(code: CodeType) -> Iterator[CodeType]:
 
 
 def _is_same(old: Any, new: Any) -> bool:
-    return old is new or (type(old) is type(new) and type(old) in (int, float, str, bytes) and old == new)
+    if old is new:
+        return True
+    return type(old) is type(new) and type(old) in (int, float, str, bytes) and old == new

@@ -100,14 +100,17 @@ class LostResets:
 
 def _list_reset(before: Comparison, known: Comparison, uses: NameUses) -> Iterator[Keys]:
     """Yield the fields of a variable that were reset to what they were, so that workers keep their own."""
-    if before is known and not (known.objects or uses.cleared or uses.dropped):  # usual, and must be fast
+    may_have_resets = known.objects or uses.cleared or uses.dropped
+    if before is known and not may_have_resets:  # usual, and must be fast
         return
     earlier_parts = dict(walk_fields(before.summary))
     earlier_objects = dict(before.objects) | {(): before.value}
     objects = dict(known.objects) | {(): known.value}
     is_sent_again = before.summary.digest != known.summary.digest
     for keys, part in walk_fields(known.summary):
-        if part.home or keys not in earlier_parts or (is_sent_again and keys not in known.kept):
+        if part.home or keys not in earlier_parts:
+            continue
+        if is_sent_again and keys not in known.kept:
             continue
         name = keys[-1] if keys else known.variable[2]
         value = known.find_field(keys)
@@ -122,7 +125,8 @@ def _list_reset(before: Comparison, known: Comparison, uses: NameUses) -> Iterat
             is_reset = name in uses.filled and (name in uses.dropped or has_new_owner)
         else:
             is_container = issubclass(type(value), dict | list | set)
-            is_reset = name in uses.cleared or (is_container and is_new and name in uses.filled)
+            is_replaced = is_container and is_new and name in uses.filled
+            is_reset = name in uses.cleared or is_replaced
         if is_reset:
             yield keys
 

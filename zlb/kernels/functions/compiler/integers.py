@@ -204,7 +204,8 @@ def _choose_range(flow: Flow, is_natural: bool, *operands: Value) -> tuple[int, 
     own = flow.findings.plan.widths.get(flow.site, WORD)
     width = min(WIDTH_MAX, max(own, *(one.bounds.width for one in operands)))
     has_top_bit = any(one.bounds.hi.bit_length() >= width for one in operands)
-    if is_natural and all(one.bounds.lo >= 0 for one in operands) and (has_top_bit or width == own > WORD):
+    is_large = has_top_bit or width == own > WORD
+    if is_natural and is_large and all(one.bounds.lo >= 0 for one in operands):
         return width, 0, 2**width - 1
     return width, -(2 ** (width - 1)), 2 ** (width - 1) - 1
 

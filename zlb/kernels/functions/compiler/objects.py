@@ -33,6 +33,8 @@ PLAIN_LOOKUPS = [
 STORED = (MemberDescriptorType, type(vars(namedtuple("Pair", "first"))["first"]))
 """The descriptors of slots and of a named tuple's fields. They only read the object."""
 HOOKS = ("__new__", "__setattr__", "__getattribute__", "__del__", "__slots__")
+HEAP_TYPE = 1 << 9
+"""The flag of a class that a `class` statement has made, which most classes written in C lack."""
 
 
 class Member(NamedTuple):
@@ -48,9 +50,7 @@ def is_plain(kind: object) -> bool:
         return False
     bases = kind.__mro__[:-1]
     has_hooks = any(hook in vars(base) for base in bases for hook in HOOKS)
-    is_own = all(
-        base.__flags__ & 1 << 9 and not is_library(base.__module__) for base in bases
-    )  # not written in C
+    is_own = all(base.__flags__ & HEAP_TYPE and not is_library(base.__module__) for base in bases)
     return bool(bases) and is_own and not has_hooks
 
 

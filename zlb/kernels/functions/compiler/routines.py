@@ -103,7 +103,9 @@ class _Writer:
     def _xor(self, x: Any, y: Any) -> Any:
         if isinstance(x, int) and isinstance(y, int):
             return x ^ y
-        return self._apply("xor", x, y) if x and y else x or y
+        if x and y:
+            return self._apply("xor", x, y)
+        return x or y  # the other one is the constant 0
 
     def _and(self, x: Any, y: Any) -> Any:
         return x & y if isinstance(x, int) and isinstance(y, int) else self._apply("and", x, y)

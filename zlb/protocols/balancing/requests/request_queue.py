@@ -332,7 +332,9 @@ class RequestQueue(TaskQueue):
         return self.policy.move is not None and not self.policy.move.pushes
 
     def _has_request_for(self, node: NodeId) -> bool:
-        return self._takes_requests(node) and any(
+        if not self._takes_requests(node):
+            return False
+        return any(
             isinstance(held, HeldRequest) and node in held.sent.others and held.hops < TASK_HOPS_MAX
             for held in self._tasks.waiting.values()
         )

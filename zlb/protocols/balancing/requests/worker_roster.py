@@ -142,7 +142,7 @@ class WorkerRoster(Subcore):
             self._replace(now, worker, value.decode() or ENDED)
 
     def on_exited(self, now: int, worker: int) -> None:
-        """The exit of a worker that is not idle also ends its import or its run, which is handled instead."""
+        """Replace an idle worker that has exited. Other workers are handled when their run or import ends."""
         if worker in self._idle:
             self._idle.remove(worker)
             self._replace(now, worker, ENDED)

@@ -102,7 +102,7 @@ class AssignedJobs(Core):
         self._checker = checker
         self._loaded_version = loaded_version
         self._rng = rng
-        self._trust = {} if trust is None else trust
+        self.trust = {} if trust is None else trust
         """The evidence about workers from jobs here."""
         self._assigned: dict[JobId, _AssignedJob] = {}
         self._neighbours: dict[NodeId, None] = {me: None}
@@ -334,7 +334,7 @@ class AssignedJobs(Core):
                 resumed.loose,
             ),
             self._sequence,
-            self._trust,
+            self.trust,
             links=self._links,
             is_local=is_held(spec.kernel),
         )
@@ -469,7 +469,7 @@ class AssignedJobs(Core):
                     assigned.warnings.add([text])
                     assigned.checkpoint_at = now
                 case Persist(Standing() as standing):
-                    self._trust[standing.node] = read_standing(standing)
+                    self.trust[standing.node] = read_standing(standing)
                     self._out.append(effect)
                 case _:
                     self._out.append(effect)

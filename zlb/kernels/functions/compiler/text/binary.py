@@ -152,7 +152,9 @@ def _read_struct(flow: Flow, layout: Value) -> tuple[Value, list[Field], int]:
         flow.give_up(f"the format {text!r}")
     mark, before, fields = found["order"], found["order"], []
     for count, code in re.findall(r"([0-9]*)(\w)", found["fields"]):
-        for one in [count + code] if code in "sx" or int(count or 1) == 0 else [code] * int(count or 1):
+        repeats = int(count or 1)
+        is_single = code in "sx" or repeats == 0  # the count is a length, or only aligns
+        for one in [count + code] if is_single else [code] * repeats:
             before += one
             size = struct.calcsize(mark + one)
             if code == "s" or (code != "x" and size):

@@ -123,7 +123,8 @@ class _Template:
             if name is None:
                 continue
             value = self._look_up(name)
-            if conversion not in (None, *CONVERSIONS) or ("{" in (specification or "") and not may_nest):
+            is_too_deep = "{" in (specification or "") and not may_nest
+            if conversion not in (None, *CONVERSIONS) or is_too_deep:
                 flow.give_up(f"the format {text!r}")
             if conversion:
                 value = flow.dispatch(partial(convert, conversion, flow), value)

@@ -42,9 +42,13 @@ def read_letters(value: Value) -> Value | None:
     if isinstance(value.type, Letters):
         return Value(value.type.text, value.parts)
     items = strings.read_plain(value)
-    if type(items) is list and all(type(one) is str and len(one) == 1 and one.isascii() for one in items):
+    if type(items) is list and all(map(_is_letter, items)):
         return make_text("".join(items))
     return None
+
+
+def _is_letter(item: object) -> bool:
+    return type(item) is str and len(item) == 1 and item.isascii()
 
 
 def open_set(flow: Flow, value: Value, /) -> Value:

@@ -211,7 +211,8 @@ class Lanes:
                 has_left = any(
                     register in self._escaping and self._escapes(register, user) for register, user in uses
                 )
-                if one.name and not (is_merged or _is_routine(one) or has_left):
+                may_differ = is_merged or _is_routine(one) or has_left
+                if one.name and not may_differ:
                     candidates[one.name] = [register for register, _ in uses]
         uniform = {"%addresses", "%arena_bytes", *candidates}
         while True:
