@@ -408,12 +408,13 @@ def test_numbas_differences_are_announced(load, dtype, said):
     search = puzzle.prepare({})
     assert (list_hits(search, 9), search.is_mostly_python) == ([3], False)
     assert [said in warning and "`np.sort`" in warning for warning in search.warnings] == [True]
+    assert "sets" not in search.warnings[0]
 
 
 NEEDS_NUMBA = "np.sort(np.arange(2))[0]"
 
 
-@pytest.mark.sampled(4)
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     "tests",
     [
@@ -423,12 +424,11 @@ NEEDS_NUMBA = "np.sort(np.arange(2))[0]"
             "str([n])[1] == '1'",
             "repr(str(n)) == f\"'{n}'\"",
         ],
-        ["''.join(map(str, [n / 2]))[-1] == '0'", "~(n > 9) == -2", "max(n + 2**60, 0.5) % 2 == 1"],
+        ["''.join(map(str, [n / 2]))[-1] == '0'", "max(n + 2**60, 0.5) % 2 == 1"],
         ["int(n * 1e18) % 7 == 3", "round(n / 200 + 2.575, 2) * 100 % 2 < 0.5", "SMALL[n % 2] * 3 < 100"],
-        ["list({n, 9, 1000, 3})[1] == 9", "{n, 9, 1000}.pop() == 9", "[k for k in {n, 1000, 17}][0] == 1000"],
     ],
 )
-@pytest.mark.filterwarnings("ignore:overflow", "ignore:Bitwise inversion")
+@pytest.mark.filterwarnings("ignore:overflow")
 def test_python_computes_what_numba_would_get_wrong(load, tests):
     lines = "".join(f" if n % {len(tests)} == {at}: return {test}\n" for at, test in enumerate(tests))
     head = f"SMALL = np.array([100, 20], np.uint8)\n@zlb.kernel\ndef puzzle(n: int):\n {NEEDS_NUMBA}\n"
@@ -438,17 +438,36 @@ def test_python_computes_what_numba_would_get_wrong(load, tests):
     assert list_hits(search, 200) == list(filter(puzzle, range(200)))
 
 
+@pytest.mark.filterwarnings("ignore:Bitwise inversion")
+def test_python_inverts_a_truth_value_that_cannot_be_numpys(load):
+    puzzle = load("@zlb.kernel\ndef puzzle(n: int):\n seen = set([n])\n seen.add(1)\n return ~(n > 9) == -2")
+    search = puzzle.prepare({})
+    assert "so numba compiles" in search.warnings[0]
+    assert "Its sets have another order" in search.warnings[0]
+    assert list_hits(search, 12) == [10, 11]
+
+
+@pytest.mark.filterwarnings("ignore:overflow")
 def test_numba_keeps_what_it_gets_right(load):
     puzzle = load(f"""
         SMALL = np.array([100, 20], np.uint8)
 
         @zlb.kernel
         def puzzle(n: int):
-            total = {NEEDS_NUMBA} + sum([k for k in {{n, 9}}]) + int(SMALL[n % 2]) * 3 + int(SMALL[1] * 3) + ~n
-            return (total + len(f"{{n}}") + int(max(n, 0.5)) + int(round(n / 3, 1)) + isinstance(n, str)) % 3 == 0
+            total = {NEEDS_NUMBA} + int(SMALL[n % 2]) * 3 + int(SMALL[0] * 3) + int(SMALL[0] * SMALL[1]) + ~n
+            for item in {{n, 9}}:
+                total += item
+            small, sums = SMALL[0], np.full(1, 1000)
+            small *= 7
+            sums[0] += SMALL[0]
+            if ~(SMALL[n % 2] > 50):
+                total += int(small) + int(sums[0] + SMALL[0])
+            total += len(f"{{n}}") + len(repr(n)) + int(max(n, 0.5)) + int(round(n / 3, 1)) + isinstance(n, str)
+            return total % 3 == 0
     """)
-    expected = list(filter(puzzle, range(50)))
-    assert count_python_calls(partial(list_hits, puzzle.prepare({}), 50)) == (expected, 0)
+    search = puzzle.prepare({})
+    assert count_python_calls(partial(list_hits, search, 50)) == (list(filter(puzzle, range(50))), 0)
+    assert "Its sets have another order" in search.warnings[0]
 
 
 @pytest.mark.parametrize("step", ["digits += (n % 10,)", "digits = (digits, n % 10)"])

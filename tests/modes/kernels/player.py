@@ -105,6 +105,8 @@ def play(drawn: DrawnKernel) -> dict:
             left, was_left = calls - raising, left
             if fault or left <= 0 or left >= was_left:
                 break
+        if drawn.must_compile and left > 0:
+            fault = fault or f"Python has computed {left} integers, and no longer numba"
         return {"fault": fault, "warnings": list(getattr(search, "warnings", ())), "left": left}
 
 

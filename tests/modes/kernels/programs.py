@@ -25,6 +25,7 @@ SPAN, SHORT_SPAN = 12, 80
 """Short kernels are tested in vectors, which need enough integers."""
 SHORT_RATE = 0.3
 TEXT_RATE, LANES_RATE = 0.6, 0.15
+IDIOMS_PERIOD = 47
 TEXT_SPAN = 70
 VECTORS = ("scalar", "avx512", "avx512", "avx2", "sse2")
 """A CPU that lacks them uses its own."""
@@ -72,11 +73,15 @@ class DrawnKernel:
     """Whether a search with other parameters comes first."""
     vectors: str = ""
     """One of `VECTORS`, for all code with text that can have it. If it is empty, zlb decides."""
+    must_compile: bool = False
+    """Whether a release has compiled it for every integer, so that Python's help would be a slowdown."""
 
 
 def draw_kernel(seed: int, omitted: Collection[int] = ()) -> DrawnKernel:
     """A few kernels of integers also get a text, so that their code gets lanes."""
     rng = Random(f"text {seed}")
+    if seed % IDIOMS_PERIOD == IDIOMS_PERIOD - 1:
+        return draw_numba_idioms(rng, omitted)
     sort, vectors = rng.random(), rng.choice(VECTORS)
     if sort < TEXT_RATE:
         return replace(draw_text_kernel(rng, omitted), vectors=vectors)
@@ -176,6 +181,30 @@ def draw_for_numba(rng: Random) -> list[str]:
     steps += ["a <<= 9", "a = a // -7 + n % -1009", f"random.seed(a)\na += random.{rng.choice(draws)}"]
     first = ["a = int(np.sort(np.arange(n % 5 + 1))[-1])", "items = [n, a]", "alias = items"]
     return [*first, *rng.sample(steps, 3), "return (a % 1009 + items[0] % 1013 + items[-1] % 7) + 1"]
+
+
+NUMBA_IDIOMS = (
+    "for item in {n % 10, n % 1000, 9}:\n    total += item",
+    "waiting = {n % 7, n % 1001, 64}\nwhile waiting:\n    total ^= waiting.pop()",
+    "items = list({n % 9, n % 500, 8})\nitems.sort()\ntotal += items[0]",
+    "total += int(WORDS[n % 16] * WORDS[n % 7] & 0xFF)",
+    "total += int(WORDS[n % 16] * 101 & 0xFF)",
+    "sums = np.full(2, 2**40)\nsums[0] += WORDS[n % 16]\ntotal += int(sums[0] % 1009)",
+    "if ~(WORDS[n % 16] > 99):\n    total += 5",
+    "total += len(repr(n))",
+)
+"""Each uses something in which numba differs from Python, in a way that hides the difference."""
+
+
+def draw_numba_idioms(rng: Random, omitted: Collection[int]) -> DrawnKernel:
+    words = [rng.getrandbits(64) for _ in range(16)]
+    dtype = rng.choice(("uint8", "uint16", "uint32"))
+    head = HEAD.format(default=0, items=[], words=words, dtype=dtype, step=0)
+    drawn = rng.sample(NUMBA_IDIOMS, 3)
+    kept = [idiom for at, idiom in enumerate(drawn) if at not in omitted]
+    body = "\n".join(["total = int(np.sort(np.arange(n % 5 + 1))[-1])", *kept, "return total % 1009 + 1"])
+    source = f"{head}\n\n@zlb.kernel\ndef puzzle(n: int):\n{indent(body, '    ')}\n"
+    return DrawnKernel(source, {}, [(0, SHORT_SPAN)], len(drawn), must_compile=True)
 
 
 class Statements:

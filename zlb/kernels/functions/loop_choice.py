@@ -258,7 +258,7 @@ class LoopChoice:
             self.loop = NumbaLoop(function, definition, self._values)
         except NumbaRefused:
             return False
-        if doubt := explain_doubt(function):
+        if doubt := explain_doubt(function, definition):
             self._warn(reason, f"so numba compiles {self._kernel.name}. {doubt}")
         return True
 

@@ -2,6 +2,9 @@
 
 Each function returns what Python would, or raises `OverflowError` when it is compiled. The argument's type decides, and
 the rest of the kernel still compiles. Importing this module imports numba.
+
+What only may differ, such as a result that follows the order of a set, has no guard: Python would slow the many kernels
+that numba computes correctly. `numba_prospects.explain_doubt` warns instead.
 """
 
 from __future__ import annotations
@@ -51,32 +54,27 @@ def _leave_text(a: Any) -> Any:
     return ""
 
 
-represent = njit(_leave_text)
-"""Stands for `repr`. numba quotes strings differently, and cannot tell Python's integers from NumPy's."""
+def represent(a: Any) -> Any:
+    """Return `repr(a)`. numba quotes strings differently."""
+    return repr(a)
+
+
+@overload(represent)
+def _represent(a: Any) -> Any:
+    def convert(a: Any) -> Any:
+        return str(a)
+
+    return convert if isinstance(a, types.Integer | types.Boolean) else _leave_text
 
 
 def invert(a: Any) -> Any:
-    """Return `~a`. numba cannot tell `bool`, for which that is an integer, from NumPy's."""
+    """Return `~a`. For a `bool` that is an integer, but numba negates it as NumPy does."""
     return ~a
 
 
 @overload(invert)
 def _invert(a: Any) -> Any:
     return _leave if isinstance(a, types.Boolean) else invert
-
-
-def require_order(a: Any) -> Any:
-    """Return an iterable. numba's sets have another order than Python's."""
-    return a
-
-
-@overload(require_order)
-def _require_order(a: Any) -> Any:
-    def check(a: Any) -> Any:
-        leave_if(len(a) > 1)
-        return a
-
-    return check if isinstance(a, types.Set) else _keep
 
 
 def require_word(a: Any) -> Any:
@@ -148,31 +146,33 @@ def _widen(a: Any) -> Any:
     return convert if _is_narrow(a) else _keep
 
 
-def require_fit(result: Any, a: Any, b: Any) -> Any:
-    """Return the result of an operator. numba computes with 64 bits where NumPy would wrap a narrower integer."""
+def wrap(result: Any, has_constant: Any, a: Any, b: Any) -> Any:
+    """Return the result of an operator. numba computes with 64 bits where NumPy would wrap a narrower integer.
+
+    A variable of 64 bits may be NumPy's, with which nothing wraps. So only constants count as Python's integers.
+    """
     return result
 
 
-@overload(require_fit)
-def _require_fit(result: Any, a: Any, b: Any) -> Any:
-    narrow = [one.name for one in (a, b) if _is_narrow(one)]
-    if not narrow or not isinstance(result, types.Integer):
-        return require_fit
-    limits = np.iinfo(np.result_type(*narrow))
-    least, most = int(limits.min), int(limits.max)
+@overload(wrap)
+def _wrap(result: Any, has_constant: Any, a: Any, b: Any) -> Any:
+    names = [one.name for one in (a, b) if _is_narrow(one)]
+    if not names or not isinstance(result, types.Integer):
+        return wrap
+    narrow, wide = np.result_type(*names).type, np.dtype(result.name).type
+    are_both_narrow = len(names) == 2
 
-    def check(result: Any, a: Any, b: Any) -> Any:
-        leave_if(not least <= result <= most)
-        return result
+    def convert(result: Any, has_constant: Any, a: Any, b: Any) -> Any:
+        return wide(narrow(result)) if are_both_narrow or has_constant else result
 
-    return check
-
-
-@njit
-def compute_narrow(operator: Any, a: Any, b: Any) -> Any:
-    return require_fit(operator(a, b), a, b)
+    return convert
 
 
 @njit
-def update_narrow(operator: Any, owner: Any, a: Any, b: Any) -> Any:
-    return require_fit(operator(owner, a, b), a, b)
+def compute_narrow(has_constant: Any, operator: Any, a: Any, b: Any) -> Any:
+    return wrap(operator(a, b), has_constant, a, b)
+
+
+@njit
+def update_narrow(has_constant: Any, operator: Any, owner: Any, a: Any, b: Any) -> Any:
+    return wrap(operator(owner, a, b), has_constant, a, b)

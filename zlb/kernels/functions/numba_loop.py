@@ -26,11 +26,7 @@ from numba.extending import intrinsic
 from zlb.kernels.functions import numba_arithmetic, numba_guards, numba_random
 from zlb.kernels.functions.compiler.code import Cause, Place, Reason
 from zlb.kernels.functions.loops import RECORDS_MAX, Batch, Runner
-from zlb.kernels.functions.numba_prospects import (
-    is_seeded,
-    list_narrow_integers,
-    list_outside,
-)
+from zlb.kernels.functions.numba_prospects import list_outside
 from zlb.kernels.functions.numba_rewriter import LEAVE_TO_PYTHON, Rewriter
 from zlb.kernels.functions.references import is_library, name_random_function
 from zlb.kernels.hashes.codegen import compile_cache
@@ -87,7 +83,7 @@ class NumbaLoop:
         self._values = values
         self._outside = list_outside(function, definition)
         self._names = [argument.arg for argument in definition.args.args]
-        rewriter = Rewriter(self._outside, is_seeded(function), bool(list_narrow_integers(function)))
+        rewriter = Rewriter(function, self._outside)
         first = ast.parse(MAKE_STATE).body if rewriter.is_seeded else []
         self._body = [*first, *map(rewriter.visit, definition.body), ast.Return(ast.Constant(0))]
         self._exceptions = itertools.count(1)

@@ -110,13 +110,33 @@ def list_narrow_integers(function: FunctionType) -> list[str]:
     return sorted(names - {"int64", "integer"})
 
 
-def explain_doubt(function: FunctionType) -> str:
-    """Return what the user must know if numba compiles a kernel. Nothing is news to one who calls numba's functions."""
+def uses_numpy(function: FunctionType) -> bool:
+    reached = list_reached(function)
+    return any(value is np or issubclass(type(value), np.ndarray | np.generic) for value in reached)
+
+
+def explain_doubt(function: FunctionType, definition: ast.FunctionDef) -> str:
+    """Return what the user must know if numba compiles a kernel."""
+    doubts = [_explain_numbers(function)]
+    if _makes_set(function, definition):
+        doubts.append(
+            "Its sets have another order than Python's, so it may miss hits that depend on that order"
+        )
+    return ". ".join(filter(None, doubts))
+
+
+def _explain_numbers(function: FunctionType) -> str:
+    """Wrapping at 64 bits is no news to one who calls numba's functions."""
     if narrow := ", ".join(list_narrow_integers(function)):
         return f"It does not wrap {narrow} as NumPy does, and may miss hits: compute with int() and masks"
     if any(map(_is_numbas, list_reached(function))):
         return ""
     return "In its lists and functions, integers wrap at 64 bits and floats may round differently"
+
+
+def _makes_set(function: FunctionType, definition: ast.FunctionDef) -> bool:
+    has_literal = any(isinstance(node, ast.Set | ast.SetComp) for node in ast.walk(definition))
+    return has_literal or any(value is set for value in list_outside(function, definition).values())
 
 
 def _is_numbas(value: object) -> bool:

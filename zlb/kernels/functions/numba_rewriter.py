@@ -5,9 +5,10 @@ from __future__ import annotations
 import ast
 import math
 from collections.abc import Mapping
+from types import FunctionType
 from typing import Any
 
-from zlb.kernels.functions.numba_prospects import look_up
+from zlb.kernels.functions.numba_prospects import is_seeded, list_narrow_integers, look_up, uses_numpy
 from zlb.kernels.functions.references import name_random_function
 
 LEAVE_TO_PYTHON = ast.Return(ast.Constant(-1))
@@ -34,9 +35,6 @@ GUARDED_FUNCTIONS = {
 }
 TEXTS = {id(str): "make_text", id(repr): "represent"}
 ROUNDINGS = set(map(id, (int, round, math.floor, math.ceil, math.trunc)))
-ORDERED = set(map(id, (list, tuple, iter, enumerate, zip, map, filter)))
-"""Functions whose result shows the order of an iterable."""
-UNORDERED = set(map(id, (all, any, len, max, min, set, sorted, sum)))
 
 
 class Rewriter(ast.NodeTransformer):
@@ -46,13 +44,11 @@ class Rewriter(ast.NodeTransformer):
     seeds `random`, that module's functions become those of `numba_random`.
     """
 
-    def __init__(self, outside: Mapping[str, object], is_seeded: bool, has_narrow: bool) -> None:
-        """`has_narrow` says whether the kernel uses any of NumPy's integers of fewer than 64 bits."""
-        self._has_narrow = has_narrow
+    def __init__(self, function: FunctionType, outside: Mapping[str, object]) -> None:
+        self._has_narrow = bool(list_narrow_integers(function))
+        self._has_numpy = uses_numpy(function)
         self._outside = outside
-        self.is_seeded = is_seeded
-        self._unordered: set[ast.AST] = set()
-        """Arguments and clauses whose order cannot matter."""
+        self.is_seeded = is_seeded(function)
 
     def visit(self, node: ast.AST) -> Any:
         value = look_up(node, self._outside)
@@ -67,23 +63,14 @@ class Rewriter(ast.NodeTransformer):
         node.value = _guard("make_text" if node.conversion in (-1, ord("s")) else "represent", node.value)
         return node
 
-    def visit_For(self, node: ast.For | ast.comprehension) -> ast.AST:
-        self.generic_visit(node)
-        if node not in self._unordered and not self._calls(node.iter, range):
-            node.iter = _guard("require_order", node.iter)
-        return node
-
-    def visit_comprehension(self, node: ast.comprehension) -> ast.AST:
-        return self.visit_For(node)
-
     def visit_BinOp(self, node: ast.BinOp) -> ast.AST:
         self.generic_visit(node)
         name = OPERATORS.get(type(node.op))
-        return node if name is None else self._fit("compute_narrow", _call(name, node.left, node.right))
+        return node if name is None else self._wrap("compute_narrow", _call(name, node.left, node.right))
 
     def visit_UnaryOp(self, node: ast.UnaryOp) -> ast.AST:
         self.generic_visit(node)
-        if isinstance(node.op, ast.Invert):
+        if isinstance(node.op, ast.Invert) and not self._has_numpy:
             return _guard("invert", node.operand)
         is_negation = isinstance(node.op, ast.USub) and not isinstance(node.operand, ast.Constant)
         return _call("negate", node.operand) if is_negation else node
@@ -93,10 +80,9 @@ class Rewriter(ast.NodeTransformer):
         if callee is isinstance:  # `str` is a class there
             node.args[:1] = map(self.visit, node.args[:1])
             return node
-        if id(callee) in UNORDERED and not node.keywords:
-            self._unordered.update(node.args[:1], *(getattr(one, "generators", ()) for one in node.args[:1]))
         self.generic_visit(node)
-        self._guard_arguments(node, callee)
+        if id(callee) in ROUNDINGS and len(node.args) == 1 and not isinstance(node.args[0], ast.Starred):
+            node.args = [_guard("require_word", *node.args)]
         if (guard := GUARDED_FUNCTIONS.get((id(callee), len(node.args)))) and not node.keywords:
             return _guard(guard, *node.args)
         if callee is int or isinstance(node.func, ast.Attribute) and node.func.attr == "item":
@@ -117,30 +103,18 @@ class Rewriter(ast.NodeTransformer):
         old = ast.parse(ast.unparse(node.target), mode="eval").body
         owner = old.value if isinstance(old, ast.Subscript) else ast.Constant(None)
         return ast.Assign(
-            [node.target], self._fit("update_narrow", _call(f"update_{name}", owner, old, node.value))
+            [node.target], self._wrap("update_narrow", _call(f"update_{name}", owner, old, node.value))
         )
 
     def visit_ExceptHandler(self, node: ast.ExceptHandler) -> ast.AST:
         """The exception may be an overflow, which Python does not have."""
         return ast.ExceptHandler(node.type, node.name, [LEAVE_TO_PYTHON])
 
-    def _fit(self, guard: str, operation: ast.Call) -> ast.Call:
-        return _guard(guard, operation.func, *operation.args) if self._has_narrow else operation
-
-    def _guard_arguments(self, node: ast.Call, callee: object) -> None:
-        method = node.func.attr if isinstance(node.func, ast.Attribute) else ""
-        if any(isinstance(one, ast.Starred) for one in node.args):
-            return
-        if id(callee) in ROUNDINGS and len(node.args) == 1:
-            node.args = [_guard("require_word", *node.args)]
-        elif id(callee) in ORDERED and node not in self._unordered or method in ("join", "extend"):
-            first = 1 if callee is map or callee is filter else 0  # after the function
-            node.args[first:] = [_guard("require_order", one) for one in node.args[first:]]
-        elif isinstance(node.func, ast.Attribute) and method == "pop" and not node.args:
-            node.func.value = _guard("require_order", node.func.value)
-
-    def _calls(self, node: ast.expr, function: object) -> bool:
-        return isinstance(node, ast.Call) and look_up(node.func, self._outside) is function
+    def _wrap(self, guard: str, operation: ast.Call) -> ast.Call:
+        if not self._has_narrow:
+            return operation
+        has_constant = any(type(look_up(one, self._outside)) is int for one in operation.args[-2:])
+        return _guard(guard, ast.Constant(has_constant), operation.func, *operation.args)
 
 
 def _call(name: str, *arguments: ast.expr) -> ast.Call:
