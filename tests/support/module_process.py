@@ -25,13 +25,22 @@ from tests.support import reused_rates
 _PATH = tuple(sys.path)
 """Where modules are found, unless PYTHONPATH adds something."""
 
+NETWORK = "/proc/self/ns/net"
+_FIRST_NETWORK = os.readlink(NETWORK)
+"""The namespace of the fork server."""
+
 _context = get_context("forkserver")
 _context.set_forkserver_preload(["tests.support.preloaded", __name__])
 
 
+def start_fork_server() -> None:
+    """Start it now, unless it runs."""
+    forkserver._forkserver.ensure_running()
+
+
 def share_fork_server() -> None:
     """Start the fork server for this process and its forks, each of which would spend seconds on its own."""
-    forkserver.ensure_running()
+    start_fork_server()
     forkserver._forkserver.ensure_running = lambda: None  # only its parent can wait for it
 
 
@@ -57,7 +66,7 @@ class ModuleProcess:
         errors = os.dup(written if stderr == subprocess.STDOUT else stderr)
         outputs = Connection(written), Connection(errors)  # which multiprocessing can pass on
         added = [place for place in env.get("PYTHONPATH", "").split(os.pathsep) if place]
-        cwd, namespaces = _open_namespaces(prefix, env) if prefix else (os.getcwd(), [])
+        cwd, namespaces = _open_namespaces(prefix, env) if prefix else (os.getcwd(), _open_network())
         given = self.args, dict(env), [*added, *_PATH], cwd, outputs, namespaces
         self._process = _context.Process(target=_run, args=given)
         self._process.start()
@@ -100,6 +109,11 @@ class ModuleProcess:
 def only_enters(prefix: tuple[str, ...]) -> bool:
     """Return whether a prefix is that of a pretended machine, or empty. Others set what a fork would not get."""
     return not prefix or prefix[0] in ("nsenter", "ip")
+
+
+def _open_network() -> list[Connection]:
+    """Return this process's network namespace, if `namespaces.own_network` has given it another."""
+    return [] if os.readlink(NETWORK) == _FIRST_NETWORK else [Connection(os.open(NETWORK, os.O_RDONLY))]
 
 
 def _open_namespaces(prefix: tuple[str, ...], env: Mapping[str, str]) -> tuple[str, list[Connection]]:

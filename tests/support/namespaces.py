@@ -1,5 +1,6 @@
 """Machines with an address each on one desk: network namespaces, linked by a bridge. Needs root, in a container say."""
 
+import ctypes
 import itertools
 import os
 import shutil
@@ -12,8 +13,10 @@ from typing import Any
 
 import pytest
 
+from tests.support.module_process import NETWORK, start_fork_server
 from tests.support.processes import ENOUGH_S, Answer, Peer, run_zlb
 
+CLONE_NEWNET = 0x40000000
 NETWORKS = itertools.cycle("abcdefgh")
 """What is taken down takes its time to go, and its name with it."""
 ISOLATED = ["unshare", "--net", "--map-root-user", "--pid", "--mount-proc", "--kill-child"]
@@ -79,6 +82,25 @@ def network(machines: int) -> Iterator[Network]:
         yield made
     finally:
         made.close()
+
+
+@contextmanager
+def own_network() -> Iterator[None]:
+    """Give this thread and what it starts a loopback of their own, where the bridges of other tests cannot be seen.
+
+    Without the right to do so it changes nothing, as other tests then make no bridges either.
+    """
+    libc = ctypes.CDLL(None)
+    start_fork_server()  # in the first namespace, since later tests use it too
+    with open(NETWORK, "rb") as first:
+        if shutil.which("ip") is None or libc.unshare(CLONE_NEWNET) != 0:
+            yield
+            return
+        try:
+            ip("link", "set", "lo", "up")
+            yield
+        finally:
+            assert libc.setns(first.fileno(), CLONE_NEWNET) == 0
 
 
 @dataclass

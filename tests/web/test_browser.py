@@ -16,6 +16,7 @@ from playwright.sync_api import expect
 from tests.modes.puzzles import DrawnPuzzle
 from tests.support import bitcoind
 from tests.support.browsers import CHROMIUM, LAN_NAME, open_chromium
+from tests.support.namespaces import own_network
 from tests.support.ports import free_ports
 from tests.support.processes import ENOUGH_S, Peer, pause, spawning, start_peer
 from tests.support.waiting import wait_until
@@ -46,6 +47,13 @@ SLOW_WORKERS = """
 const post = Worker.prototype.postMessage;
 Worker.prototype.postMessage = function (message) { setTimeout(() => post.call(this, message), 1000); };
 """
+
+
+@pytest.fixture(scope="module", autouse=True)
+def steady_network():
+    """Chromium aborts its new connections whenever an address of the machine comes or goes."""
+    with own_network():
+        yield
 
 
 @pytest.fixture(scope="module")
