@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import textwrap
+import uuid
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -46,6 +47,14 @@ def where(n: int) -> bool:
     return 2 if socket.gethostname() == "peer-0" and os.path.exists(LIES) else n % 10 == 0
 """
 """On the first peer all its hits are false while the file LIES exists."""
+MEET = """
+def meet():
+    if socket.gethostname() == "peer-0":
+        open(BEGUN, "w").close()
+    while socket.gethostname() == "peer-1" and not os.path.exists(BEGUN):
+        time.sleep(0.01)
+"""
+"""Holds the second peer until the first has begun. On a busy machine, it might otherwise search everything alone."""
 PLUGIN = """
 from zlb.kernels import Found
 
@@ -56,6 +65,7 @@ class Plugin:
     prepare = lambda self, params: self
 
     def search(self, start, stop, flag, hits_max):
+        meet()
         time.sleep(0.001 * (stop - start))
         return Found({found}) if socket.gethostname() == "peer-0" else Found(stop, ())
 
@@ -104,6 +114,11 @@ def script(peers: SeparatePeers, environment: dict[str, str]) -> Callable[[str],
     return run
 
 
+def make_head(peers: SeparatePeers) -> str:
+    """Return `HEAD` and `MEET`, for one search."""
+    return f"{HEAD}BEGUN = {str(peers.home.parent / uuid.uuid4().hex)!r}\n{MEET}"
+
+
 def read_logs(peers: SeparatePeers) -> str:
     return "".join(path.read_text() for path in peers.home.parent.glob("peer-*.log"))
 
@@ -136,22 +151,27 @@ def test_a_quorum_finds_the_lowest_hit_and_passes_on_the_kernels_warning(search,
 def test_a_false_hit_is_blamed_on_its_peer_for_this_search_only(search, peers, tmp_path) -> None:
     lies = peers.home.parent / "lies"
     lies.touch()
-    (peers.home / "lying.py").write_text(f"{HEAD}LIES = {str(lies)!r}\n{WHERE}")
+    source = f"LIES = {str(lies)!r}\n" + WHERE.replace("time.sleep", "meet()\n    time.sleep")
+
+    def search_lying() -> Answer:
+        (peers.home / "lying.py").write_text(make_head(peers) + source)
+        return search("lying.py", "--range=:500", "--all", "--json")
+
     liar, honest = list_nodes(peers)
-    answer = search("lying.py", "--range=:500", "--all", "--json")
+    answer = search_lying()
     assert (answer.code, list_hits(answer)) == (0, list(range(0, 500, 10))), answer.err
     assert [event["peer"] for event in answer.events if event["event"] == "accused"] == [liar]
     assert [row["peer"] for row in answer.done["credit"]] == [honest]
     assert answer.err.count("lying.py, line ") == 1
     lies.unlink()
-    answer = search("lying.py", "--range=:500", "--all", "--json")
+    answer = search_lying()
     assert {row["peer"] for row in answer.done["credit"]} == {liar, honest}
 
 
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("found", ["stop + 1, ()", "stop, ((stop, b'x'),)", "stop, (), ((1,),)"])
 def test_a_peer_whose_result_cannot_be_that_of_its_slice_gets_no_more(search, peers, found) -> None:
-    (peers.home / "plugin.py").write_text(HEAD + PLUGIN.format(found=found))
+    (peers.home / "plugin.py").write_text(make_head(peers) + PLUGIN.format(found=found))
     answer = search("plugin.py", "--range=:500", "--all", "--json")
     honest = list_nodes(peers)[1]
     assert (answer.code, [row["peer"] for row in answer.done["credit"]]) == (0, [honest]), answer.err
@@ -174,7 +194,7 @@ def test_an_exception_names_its_line_and_integer_and_bans_nobody(search, peers, 
 def write_kernel(peers: SeparatePeers, name: str, body: str) -> None:
     """Its hits are every tenth integer, unless `body` says otherwise. That may read `host`."""
     lines = f"host = socket.gethostname()\n{textwrap.dedent(body)}\ntime.sleep(0.002)\nreturn n % 10 == 0\n"
-    head = f"{HEAD}@zlb.kernel\ndef odd(n: int) -> bool:\n"
+    head = f"{make_head(peers)}@zlb.kernel\ndef odd(n: int) -> bool:\n    meet()\n"
     (peers.home / name).write_text(head + textwrap.indent(lines, "    "))
 
 
