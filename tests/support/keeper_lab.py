@@ -3,11 +3,11 @@
 import signal
 import subprocess
 import sys
-import time
 
 from tests.support.grid_machines import GridMachines
 from tests.support.power_cut import cut_power
 from tests.support.processes import ENOUGH_S, Answer, Peer, run_zlb
+from tests.support.waiting import wait_until
 from zlb.jobs.folder import JobFolder
 from zlb.protocols.membership.admission import GridRole
 
@@ -92,7 +92,4 @@ class Lab:
         return JobFolder.locate(self.machines["keeper"].state_dir, job)
 
     def wait_until(self, condition):
-        deadline = time.monotonic() + 4 * ENOUGH_S
-        while not condition():
-            assert time.monotonic() < deadline
-            time.sleep(0.1)
+        wait_until(condition, 4 * ENOUGH_S)

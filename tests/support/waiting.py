@@ -7,13 +7,22 @@ import psutil
 
 from tests.support.processes import ENOUGH_S, LOOK_S
 
+PAUSE_S_MAX = 1.0
+
 
 def wait_until(condition: Callable[[], object], timeout_s: float = ENOUGH_S) -> None:
-    """Return once `condition` is true. Fail the test if that takes `timeout_s`."""
+    """Return once `condition` is true. Fail the test if that takes `timeout_s`.
+
+    A condition that runs a command would take a whole core, so the pauses grow with its duration.
+    """
     deadline = time.monotonic() + timeout_s
-    while not condition():
+    while True:
+        began_at = time.monotonic()
+        if condition():
+            return
         assert time.monotonic() < deadline, "the condition never held"
-        time.sleep(LOOK_S)
+        took_s = time.monotonic() - began_at
+        time.sleep(max(LOOK_S, min(2 * took_s, PAUSE_S_MAX)))
 
 
 def is_alive(pid: int) -> bool:
