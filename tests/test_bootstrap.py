@@ -118,6 +118,7 @@ def test_a_clone_gets_the_tested_versions_and_survives_failed_installations(clon
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_constraint_of_pips_configuration_leads_to_the_ranges(clone, tmp_path):
     (tmp_path / "policy.txt").write_text("red-apple<2\n")
     said = clone.bootstrap(PIP_CONSTRAINT=str(tmp_path / "policy.txt"))

@@ -192,6 +192,7 @@ def test_what_cannot_be_given_is_refused(grid):
         zlb.Grid(engine=engine).options(gpus=1).submit(abs, 1).result()
 
 
+@pytest.mark.nightly
 def test_forty_commands_keep_four_devices_busy_and_never_share_one(
     peer, environment, tmp_path, monkeypatch, attempts
 ):

@@ -63,7 +63,7 @@ def test_an_old_submitter_keeps_its_meaning_on_a_new_peer(old_and_new):
 
 
 @pytest.mark.parametrize("release", [RELEASE_0_3, RELEASE_0_6])
-@pytest.mark.sampled(2)
+@pytest.mark.nightly
 def test_slot_numbers_go_only_to_new_peers(release, tmp_path_factory, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with open_releases(tmp_path_factory) as releases:

@@ -50,6 +50,7 @@ def test_an_older_coordinator_of_an_older_tracker_refuses_it(old_and_new):
     assert NEEDS_UPGRADE in new.run("submit", *PUZZLE.options, *tracker, code=6).err
 
 
+@pytest.mark.nightly
 def test_a_word_search_skips_an_older_peer(tmp_path_factory, tmp_path):
     words = tmp_path / "words"
     words.write_text("".join(f"w{line}\n" for line in range(1, 201)))

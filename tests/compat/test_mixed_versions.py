@@ -116,6 +116,7 @@ def test_with_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path) -
         assert server.run(*SEARCH, *tracker).integers == HITS
 
 
+@pytest.mark.nightly
 def test_rolling_upgrade_of_three_trackers_under_load(releases: Releases, tmp_path: Path) -> None:
     old, third, previous, new = map(releases.install, (SECOND, THIRD, PREVIOUS, CURRENT))
     endpoints = {name: f"tcp://127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}

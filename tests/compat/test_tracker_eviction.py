@@ -32,6 +32,7 @@ def repeat_until(condition) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_eviction_changes_only_when_every_tracker_is_upgraded(tmp_path_factory, tmp_path: Path) -> None:
     endpoints = {name: f"tcp://127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
     cluster = ",".join(f"{name}={endpoint}" for name, endpoint in endpoints.items())

@@ -224,6 +224,11 @@ def read_readme_with_failover_checks(jobs: int) -> list[Step]:
     return steps
 
 
+def read_readme_without_examples() -> list[Step]:
+    steps = read_readme_with_failover_checks(jobs=1)
+    return [step for step in steps if not SELF_CONTAINED.search(step.command)]
+
+
 def test_only_cloning_checking_and_other_machines_are_skipped_in_the_readme() -> None:
     blocks = BLOCK.findall(README.read_text())
     skipped = (code for marker, _, code in blocks if marker and not marker.startswith("file: "))
@@ -235,8 +240,9 @@ def test_only_cloning_checking_and_other_machines_are_skipped_in_the_readme() ->
 @pytest.mark.slow
 @pytest.mark.timeout(README_TIMEOUT_S + 60)
 def test_the_readme_works_as_pasted(tmp_path: Path) -> None:
+    """The examples have tests of their own, and the next test runs them as README prints them."""
     (tmp_path / ".venv").symlink_to(sys.prefix)
-    run_steps(read_readme_with_failover_checks(jobs=1), tmp_path, README_TIMEOUT_S, is_pasted=True)
+    run_steps(read_readme_without_examples(), tmp_path, README_TIMEOUT_S, is_pasted=True)
 
 
 @pytest.mark.slow
@@ -244,8 +250,7 @@ def test_the_readme_works_as_pasted(tmp_path: Path) -> None:
 @pytest.mark.timeout(README_TIMEOUT_S + 60)
 def test_the_readme_works_twice_in_one_home(tmp_path: Path) -> None:
     """The trackers of the second pass reopen the logs of the first."""
-    first = read_readme_with_failover_checks(jobs=1)
-    first = [step for step in first if not SELF_CONTAINED.search(step.command)]
+    first = read_readme_without_examples()
     again = read_readme_with_failover_checks(jobs=2)
     new_prompt = Step("disown -a", [])  # restarts the job numbers, as an interactive shell does by itself
     (tmp_path / ".venv").symlink_to(sys.prefix)
@@ -271,7 +276,7 @@ def test_the_first_guides_work_in_order_in_one_home(tmp_path: Path) -> None:
         pytest.skip(bitcoind.MISSING)
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(4)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "page", [page for page in OTHER_PAGES if "```" in page.read_text()], ids=lambda page: page.stem

@@ -66,6 +66,7 @@ def test_leaves_nothing_when_interrupted(demo: Process, tmp_path: Path, number: 
     assert not list(tmp_path.iterdir()) and not count_processes(tmp_path)
 
 
+@pytest.mark.nightly
 def test_leaves_no_process_when_killed(demo: Process, tmp_path: Path) -> None:
     demo.wait_for("a number below")
     demo.end(signal.SIGKILL)

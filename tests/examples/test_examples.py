@@ -132,6 +132,7 @@ def test_peers_share_tasks_though_one_is_killed_and_one_stopped(
     assert last.startswith("80 tasks done by ") and last.endswith(" 0 lost") and " 1 peers" not in last
 
 
+@pytest.mark.nightly
 def test_a_shared_bound_prunes_more_and_finds_the_same_tour(root, environment):
     lines = run(root, environment, "branch_and_bound.py")
     alone, sharing = ([int(word) for word in line.split() if word.isdigit()] for line in lines)

@@ -69,7 +69,9 @@ def compare(ports, seed):
             assert (status, name) == whole[:2] and whole[2].startswith(body), f"seed {seed}, half-closed"
 
 
-def test_concurrent_conversations_agree_with_the_last_release_or_haproxy(ports):
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize("quarter", range(4))
+def test_concurrent_conversations_agree_with_the_last_release_or_haproxy(ports, quarter):
     with ThreadPoolExecutor(8) as clients:
-        for outcome in [clients.submit(compare, ports, seed) for seed in SEEDS]:
+        for outcome in [clients.submit(compare, ports, seed) for seed in SEEDS[quarter::4]]:
             outcome.result()

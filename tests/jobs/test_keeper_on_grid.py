@@ -246,6 +246,7 @@ def test_keeper_starts_no_runner_for_a_submitter_that_it_no_longer_trusts(lab):
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_ban_by_a_detached_job_belongs_to_its_submitter(lab):
     lab.restart_peer("keeper")
     lab.start_peer("liar")

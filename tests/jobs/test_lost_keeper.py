@@ -155,6 +155,7 @@ def test_new_run_of_a_checkpoint_replaces_the_job(lab):
     await_dismissal(lab, job)
 
 
+@pytest.mark.nightly
 def test_a_map_without_packages_does_not_wait_for_peers_that_have_its_python(lab):
     """One peer with another Python makes the submission ask all of them what they lack."""
     program = """if True:

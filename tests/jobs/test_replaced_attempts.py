@@ -48,6 +48,7 @@ def crash_during_attempt(pid):
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_a_restarted_job_ends_its_old_attempts_even_on_an_older_peer(desk, install):
     peer = install(RELEASE_0_5).serve("peer")
     job = desk("run", "--detach", "--peer", peer.endpoint, *COMMAND).out.strip()

@@ -107,6 +107,7 @@ def test_the_standby_finishes_the_job_of_a_keeper_whose_disk_is_lost(lab):
     assert len(lab.zlb("laptop", "logs", job, "--json").out.splitlines()) == 3
 
 
+@pytest.mark.nightly
 def test_a_runner_that_loses_the_lead_ends_its_attempt_and_starts_no_other(lab):
     job = submit(lab, f"echo {{}} >>{lab.gates}/ends", "abc")
     copies = lab.kept(job), mirrored(lab, job)

@@ -167,7 +167,7 @@ COLLECT_AT_END = """job=$(zlb run --detach "$@")
     zlb wait $job"""
 
 
-@pytest.mark.sampled(2)
+@pytest.mark.nightly
 @pytest.mark.parametrize("run", ['zlb run "$@"', COLLECT_AT_END], ids=["attached", "detached"])
 def test_results_of_another_machine_get_their_room_when_they_arrive(tmp_path_factory, run):
     require_command("unshare", "-n", "ip", "link")

@@ -35,6 +35,7 @@ def example(root: Path, containing: str) -> dict[str, Any]:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_hashes_in_a_function_of_ones_own(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
     example(root, "def first_square_hit(")
     found = int(capsys.readouterr().out)

@@ -73,7 +73,7 @@ def count_passed(output):
     return sum(map(int, re.findall(r"(\d+) (?:equal|excused|remedied)", output.splitlines()[-1])))
 
 
-@pytest.mark.sampled(3)
+@pytest.mark.sampled(5)
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "group", [pytest.param(group, marks=[pytest.mark.nightly] if group in NIGHTLY else []) for group in SEEDS]

@@ -129,6 +129,7 @@ def test_a_search_needs_something_to_search(grid):
         grid.search(has_md5, range(9), digest="")
 
 
+@pytest.mark.nightly
 def test_three_peers_fetch_a_large_list_once_and_partly_from_each_other(three_peers, tmp_path):
     words = tmp_path / "words.txt"
     words.write_bytes(b"".join(b"%099d\n" % n for n in range(LINES)))

@@ -10,7 +10,8 @@ pytestmark = pytest.mark.slow
 CPU_RATE = 70e6
 
 
-@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.nightly)])
+@pytest.mark.nightly
+@pytest.mark.parametrize("seed", [1, 2])
 def test_two_gpus_and_twenty_cpus_are_used_well_in_a_search_of_one_minute(seed):
     fleet = Fleet(22, seed, CPU_RATE, verify=Method.SHARES, gpus=2)
     grid = Volunteers(fleet, fleet.estimate_tests(1 / 60))

@@ -158,6 +158,7 @@ def test_a_change_of_the_mesh_makes_nobody_missing():
     assert not any(grid.world.machines[name].node._describe(grid.world.now).missing for name in grid.peers)
 
 
+@pytest.mark.nightly
 def test_the_grid_recovers_from_a_minute_without_cpu():
     assert overload.run(2).recovery_ns > 0
 

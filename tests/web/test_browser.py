@@ -341,6 +341,7 @@ def test_a_lying_tab_is_banned_alone(server, visit, lie, verdict):
 
 
 @pytest.mark.skipif(bitcoind.PROGRAM is None, reason=bitcoind.MISSING)
+@pytest.mark.nightly
 def test_a_tab_mines_only_if_the_page_says_so_and_is_paid(grid, spawn, visit, tmp_path):
     native, searching = grid
     server = WebServer(spawn, "--peer", native.endpoint, "--lend", "--offer", "mining")

@@ -198,6 +198,7 @@ def test_outside_files_go_and_come_back_unless_they_are_on_a_shared_disk(workflo
     assert not (workflow.path / "../out/a/copy").exists()
 
 
+@pytest.mark.nightly
 def test_a_portable_copy_refuses_an_absolute_output_instead_of_losing_it(workflow):
     output = workflow.path.parent / "out/made"
     workflow.environment["ZLB_OVERLAY"] = "0"
