@@ -3,6 +3,7 @@
 import hashlib
 import math
 import threading
+import time
 from functools import partial
 from textwrap import dedent, indent
 
@@ -290,9 +291,7 @@ def test_a_short_job_compiles_nothing_and_a_later_one_uses_the_cache(tmp_path, m
     assert (count_calls(), compiled, search.is_mostly_python) == (([77], 100), [], False)
     monkeypatch.setattr(text_loops, "PYTHON_FIRST_NS", 0)
     count_calls()
-    for thread in threading.enumerate():
-        if isinstance(thread, Background):
-            thread.join()
+    finish_compiling()
     assert count_calls() == ([77], 0)
     monkeypatch.setattr(text_loops, "PYTHON_FIRST_NS", math.inf)
     search = prepare_promptly(puzzle, {})
@@ -327,3 +326,59 @@ def test_a_scalar_load_is_skipped_once_all_lanes_have_given_up():
 def test_a_power_that_is_a_multiple_of_its_modulus_is_zero():
     """For these numbers the estimate of the quotient needs its second, rare correction."""
     check_compiled("return pow(1518817533 * 1398733628, 2, 1518817533**2 + n) % 2**62 + 1", count=2)
+
+
+def finish_compiling():
+    for thread in threading.enumerate():
+        if isinstance(thread, Background):
+            thread.join()
+
+
+@pytest.fixture
+def sweep(tmp_path, monkeypatch):
+    """Return what prepares a job's search with a kernel of two parameters, and an empty cache."""
+    monkeypatch.setenv("ZLB_KERNEL_DIR", str(tmp_path / "cache"))
+    monkeypatch.setattr(loop_choice, "COMPILING_S", None)
+    monkeypatch.setattr(loop_choice, "VARIABLES_NS", math.inf)
+    source = "import zlb\n@zlb.kernel\ndef puzzle(n, key=0, prefix=''):\n return f'{prefix}{key}{n}'.count('7') == 3"
+    puzzle = player.load_puzzle(DrawnKernel(source, {}, [], 0), tmp_path)
+    return lambda **params: prepare_promptly(puzzle, params)
+
+
+def count_in_python(search):
+    return player.count_python_calls(lambda: list_hits(search, 0, 100))
+
+
+def test_a_sweep_over_a_number_shares_one_code_with_text(sweep, monkeypatch, compiled):
+    monkeypatch.setattr(text_loops, "PYTHON_FIRST_NS", 3600 * 10**9)
+    monkeypatch.setattr(loop_choice, "perf_counter_ns", lambda: time.perf_counter_ns() - 3600 * 10**9)
+    sweep(key=1)
+    monkeypatch.setattr(loop_choice, "perf_counter_ns", time.perf_counter_ns)
+    second = sweep(key=7)
+    count_in_python(second)
+    finish_compiling()
+    assert count_in_python(second) == ([77], 0)
+    third = sweep(key=777)
+    assert count_in_python(third) == ([n for n in range(100) if "7" not in str(n)], 0)
+    monkeypatch.setattr(loop_choice, "VARIABLES_NS", 0)
+    assert [count_in_python(third)[1] for _ in range(2)] == [0, 0], "it goes on until constants are compiled"
+
+
+def test_a_sweep_over_texts_uses_processes_while_compiling_does_not_pay(sweep, monkeypatch, compiled):
+    monkeypatch.setattr(text_loops, "PYTHON_FIRST_NS", 0)
+    monkeypatch.setattr(loop_choice, "POSTPONED_NS", math.inf)
+    monkeypatch.setattr(loop_choice, "PAID_OFF_NS", math.inf)
+    first = sweep(prefix="7")
+    count_in_python(first)
+    finish_compiling()
+    assert (count_in_python(first), first.is_mostly_python) == (([77], 0), False)
+    compiled.clear()
+    second = sweep(prefix="a7")
+    assert (count_in_python(second), compiled) == (([77], 100), [])
+    assert (second.is_mostly_python, second.warnings) == (True, ())
+    monkeypatch.setattr(loop_choice, "PAID_OFF_NS", 0)
+    count_in_python(first)
+    third = sweep(prefix="b7")
+    count_in_python(third)
+    finish_compiling()
+    assert (count_in_python(third), third.is_mostly_python) == (([77], 0), False)

@@ -91,7 +91,8 @@ def play(drawn: DrawnKernel) -> dict:
         raising = sum(isinstance(result, type) for result in expected.values())
         try:
             if drawn.is_swept:
-                puzzle.prepare({"key": 12345, "scale": 0.125})
+                has_scale = "scale: float" in drawn.source
+                puzzle.prepare({"key": 12345, "scale": 0.125} if has_scale else {"key": 12345})
             search = puzzle.prepare(drawn.params)
         except Exception as error:  # noqa: BLE001 - the fault
             return {"fault": f"it was refused: {error!r}", "warnings": [], "left": 0}

@@ -84,7 +84,7 @@ def draw_kernel(seed: int, omitted: Collection[int] = ()) -> DrawnKernel:
         return draw_numba_idioms(rng, omitted)
     sort, vectors = rng.random(), rng.choice(VECTORS)
     if sort < TEXT_RATE:
-        return replace(draw_text_kernel(rng, omitted), vectors=vectors)
+        return replace(draw_text_kernel(rng, omitted), vectors=vectors, is_swept=seed % 5 == 4)
     drawn = draw_integer_kernel(seed, omitted)
     if sort < TEXT_RATE + LANES_RATE:
         source = drawn.source.replace("0.75):\n", "0.75):\n    chr(n & 127)\n")

@@ -16,6 +16,9 @@ Parameters are compiled as constants, which makes a division several times as fa
 of its searches, however short. So parameters that differ from the kernel's first search begin as variables, whose
 code is cached, and become constants after `VARIABLES_NS` or as the first improvement.
 
+A sweep over texts or globals needs new code for each search. If one has ended before its code paid off, the next is
+treated like a kernel that cannot be compiled: it asks for processes, and compiles `POSTPONED_NS` later.
+
 A thread of its own compiles, because neither LLVM nor numba can be interrupted. A *prompt* search, as a job's is,
 waits `COMPILING_S` for it, and then goes on with the code that it has, or in Python.
 """
@@ -30,7 +33,7 @@ from dataclasses import replace
 from functools import partial
 from time import perf_counter_ns
 from types import FunctionType
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from zlb.kernels.functions.background import Background
@@ -55,13 +58,27 @@ TEXT_SHARE_MAX = 0.5
 """Python may keep a rare text. LLVM vectorises a cheap test before it better than lanes do."""
 VARIABLES_NS = 1_000_000_000
 """Several times as long as compiling takes."""
+PAID_OFF_NS = 100_000_000
+"""Code with text that has searched this long has saved Python several seconds."""
+POSTPONED_NS = 3_000_000_000
+"""Compiling in vain then adds less than a third to a search."""
 SINGLE_WIDENINGS_MAX = 4
 """After so many compilations, all operations of the width that has overflowed are widened at once."""
 ARENA_BYTES_MIN, ARENA_BYTES_MAX = 1 << 20, 1 << 26
 """For each thread. Only the pages that are touched take memory."""
 NUMBAS_CAUSES = (Cause.UNSUPPORTED, Cause.MEMORY, Cause.LENGTH)
 
-_first_values: WeakKeyDictionary[UserFunction, tuple[Any, ...]] = WeakKeyDictionary()
+
+class FirstSearch(NamedTuple):
+    """The beginning of what may become a sweep."""
+
+    values: tuple[Any, ...]
+    began_ns: int
+
+
+_first_searches: WeakKeyDictionary[UserFunction, FirstSearch] = WeakKeyDictionary()
+_unpaid_places: set[tuple[str, int]] = set()
+"""The definitions of kernels whose latest code with text was awaited, and has not searched for `PAID_OFF_NS`."""
 
 
 class LoopChoice:
@@ -91,8 +108,10 @@ class LoopChoice:
         self._total_ns, self._python_ns = 0, Counter[Reason]()
         """The time since the last review, and the part that Python took for each reason."""
         self._translator = Translator(kernel.function, values, Place(*kernel.place))
-        self._plan = Plan(variables=_list_varied(_first_values.setdefault(kernel, values), values))
-        self._searched_ns = 0
+        self._first = _first_searches.setdefault(kernel, FirstSearch(values, self._began_ns))
+        self._plan = Plan(variables=_list_varied(self._first.values, values))
+        self._searched_ns = self._waited_ns = 0
+        self._may_end_in_python = kernel.place in _unpaid_places
         self.loop: Loop = PythonLoop(Reason(Cause.UNSUPPORTED, "this function", self._translator.place))
         self._start_compiler(self._choose_first)
 
@@ -111,7 +130,8 @@ class LoopChoice:
 
     def _choose_first(self) -> None:
         self._rebuild()
-        if isinstance(self.loop, PythonLoop) and self._plan.variables:
+        needs_constants = isinstance(self.loop, PythonLoop) and self.loop.reason.cause is not Cause.TEXT
+        if needs_constants and self._plan.variables:
             self._rebuild(variables=())
         if isinstance(self.loop, PythonLoop):
             self._improve(self.loop.reason, python_share=1)
@@ -119,9 +139,14 @@ class LoopChoice:
     def account(self, loop: Loop, reason: Reason | None, compiled_ns: int, finishing_ns: int) -> None:
         """Charge Python's time for a batch to its first reason, if it has any, and review that if it is due."""
         with self._lock:
-            if loop is not self.loop or reason is WAITING or self._compiler.is_alive():
+            if loop is not self.loop or self._compiler.is_alive():
+                return
+            if reason is WAITING:
+                self._note_waiting(finishing_ns)
                 return
             self._searched_ns += compiled_ns + finishing_ns
+            if self._searched_ns > PAID_OFF_NS:
+                _unpaid_places.discard(self._kernel.place)
             if self._plan.variables and self._searched_ns > VARIABLES_NS:
                 self._start_compiler(partial(self._rebuild, variables=()))
                 return
@@ -134,6 +159,12 @@ class LoopChoice:
                 self._total_ns, self._python_ns = 0, Counter()
                 if share > PYTHON_SHARE_MAX and costliest not in self._final:
                     self._start_compiler(partial(self._improve, costliest, share))
+
+    def _note_waiting(self, python_ns: int) -> None:
+        _unpaid_places.add(self._kernel.place)
+        self._waited_ns += python_ns
+        if self._may_end_in_python and not self._plan.variables and self._waited_ns > REVIEW_NS:
+            self.is_mostly_python = True
 
     def _improve(self, reason: Reason, python_share: float) -> None:
         if reason.cause is Cause.TEXT and python_share <= TEXT_SHARE_MAX:
@@ -167,8 +198,11 @@ class LoopChoice:
 
     def _add_text(self) -> Reason | None:
         """Return what keeps the kernel from being compiled even so, if anything does."""
-        plan = replace(self._plan, variables=(), has_text=True, variant=_choose_variant())
+        plan = replace(self._plan, has_text=True, variant=_choose_variant())
         program = self._translate(plan)
+        if isinstance(program, Reason) and plan.variables:
+            plan = replace(plan, variables=())
+            program = self._translate(plan)
         if isinstance(program, Reason):
             return program
         self._plan, self._counts_digits = plan, program.flow.counts_digits
@@ -181,11 +215,19 @@ class LoopChoice:
         if not plan.has_text:
             self.loop = self._compile(self._prepare(plan, plan.integers))
             return
-        meanwhile = self.loop.meanwhile if isinstance(self.loop, TextLoops) else self.loop
-        began_ns = self._began_ns if self._is_prompt else None
+        meanwhile = self.loop
+        if isinstance(meanwhile, TextLoops) and "variables" not in changes:
+            meanwhile = meanwhile.meanwhile
+        began_ns = self._find_beginning() if self._is_prompt else None
         self.loop = TextLoops(
             partial(self._prepare, plan), self._compile, self._counts_digits, meanwhile, began_ns
         )
+
+    def _find_beginning(self) -> int:
+        """Return the time from which `TextLoops` lets Python search first."""
+        if self._plan.variables:  # the whole sweep shares that code
+            return self._first.began_ns
+        return self._began_ns + POSTPONED_NS if self._may_end_in_python else self._began_ns
 
     def _prepare(self, plan: Plan, integers: Int) -> Loop:
         """Return a loop for `_compile`."""
