@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.changed_tests import CannotCompare, choose_tests
 from tests.support.project_trees import write_files
-from tests.support.scopes import choose_sample, read_rotation
+from tests.support.scopes import ALTERNATING, choose_sample, read_rotation
 from tests.support.skips import needs_programs
 
 FILES = {
@@ -223,6 +223,24 @@ def test_the_night_runs_the_cases_that_a_sample_omits(root, tmp_path, monkeypatc
     lines = subprocess.check_output(command, text=True).splitlines()
     chosen = [line.partition("::test_")[2] for line in lines if "::" in line]
     assert chosen == ["a[1]", "a[2]", "b[1]", "b[2]"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("options", "left"), [((), ["b[0]", "b[1]"]), (("--whole=tests/jobs",), [])])
+def test_slow_tests_of_a_costly_file_alternate_unless_it_has_changed(
+    root, tmp_path, monkeypatch, options, left
+):
+    assert all((root / path).exists() for path in ALTERNATING)
+    monkeypatch.chdir(tmp_path)
+    slow = "@mark.slow\n@mark.parametrize('n', range(2))\ndef test_{}(n): ...\n"
+    source = "from pytest import mark\n" + slow.format("a") + "def test_quick(): ...\n"
+    source += "@mark.end_to_end\n" + slow.format("story") + slow.format("b") + slow.format("c")
+    write_files({"tests/jobs/test_mornings.py": source, "tests/jobs/test_other.py": source})
+    shutil.copy(root / "tests/support/scopes.py", "conftest.py")
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", "nightly", *options]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert "deselected" in ended.stdout, ended
+    assert [line.partition("::test_")[2] for line in ended.stdout.splitlines() if "::" in line] == left
 
 
 @pytest.mark.parametrize(("count", "step", "size"), [(2, 5, 1), (4, 3, 2), (12, 4, 3)])
