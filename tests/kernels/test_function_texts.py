@@ -382,3 +382,18 @@ def test_a_sweep_over_texts_uses_processes_while_compiling_does_not_pay(sweep, m
     count_in_python(third)
     finish_compiling()
     assert (count_in_python(third), third.is_mostly_python) == (([77], 0), False)
+
+
+def test_a_sweep_over_a_number_waits_for_its_code_without_processes(sweep, monkeypatch):
+    monkeypatch.setattr(text_loops, "PYTHON_FIRST_NS", math.inf)
+    count_in_python(sweep(key=1))
+    second = sweep(key=7)
+    assert (count_in_python(second), second.is_mostly_python) == (([77], 100), False)
+
+
+def test_a_swept_parameter_becomes_a_constant_if_a_format_needs_that(tmp_path):
+    source = "import zlb\n@zlb.kernel\ndef puzzle(n, width: int):\n return f'{n:0{width}d}'.count('0') == 3"
+    puzzle = player.load_puzzle(DrawnKernel(source, {}, [], 0), tmp_path)
+    for width, hits in (3, [0]), (4, [*range(1, 10), *range(10, 100, 10)]):
+        search = puzzle.prepare({"width": width})
+        assert (count_in_python(search), search.warnings) == ((hits, 0), ())
