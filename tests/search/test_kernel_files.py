@@ -85,6 +85,19 @@ def test_a_dry_run_names_the_kernel_and_keeps_stdout_clean(search) -> None:
     assert (plan["kernel"], plan["verify"]) == ("one", "none")
 
 
+@pytest.mark.parametrize("kind", ["int", "bytes"])
+def test_what_a_kernel_prints_is_on_stdout_unless_that_is_json(submit, tmp_path, kind) -> None:
+    source = f"import zlb\n@zlb.kernel\ndef f(n: {kind}):\n    print('tried')\n    return True\n"
+    (tmp_path / "f.py").write_text(source)
+    (tmp_path / "words").write_text("a\n")
+    where = "--range=:1" if kind == "int" else f"--words={tmp_path}/words"
+    arguments = f"--algo={tmp_path}/f.py", "--local=1", where
+    answer = submit(*arguments, "--json")
+    assert [event["event"] for event in answer.events] == ["accepted", "hit", "done"]
+    assert "tried" in answer.err
+    assert "tried" in submit(*arguments).out
+
+
 def test_a_checkpoint_notices_edits_of_the_file(search, tmp_path) -> None:
     arguments = "--range=200:300", "--all", f"--checkpoint={tmp_path / 'saved'}"
     nothing = ONE.replace("7", "150")

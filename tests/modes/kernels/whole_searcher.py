@@ -161,9 +161,18 @@ def _has_begun(server: Server) -> bool:
     return False
 
 
+def _read_events(ended: Process) -> tuple[list[dict], list[str]]:
+    """Return the objects on stdout, and its other lines."""
+    lines = ended.stdout.splitlines()
+    events = [json.loads(line) for line in lines if line.startswith("{")]
+    return events, [line for line in lines if not line.startswith("{")]
+
+
 def judge_hits(expected: Expected, until: str, is_command: bool, ended: Process) -> Iterator[Difference]:
     said = ended.stderr
-    events = [json.loads(line) for line in ended.stdout.splitlines()]
+    events, other_lines = _read_events(ended)
+    if other_lines:
+        yield Difference("stdout", "only JSON", other_lines, said=said)
     hits = sorted((int(event["n"]), event["digest"]) for event in events if event["event"] == "hit")
     true_hits = sorted(expected.hits.items())
     code = 0
@@ -189,7 +198,7 @@ def judge_hits(expected: Expected, until: str, is_command: bool, ended: Process)
 def _judge(search: WholeSearch, ended: Process) -> Iterator[Difference]:
     yield from judge_hits(search.expected, search.until, search.client == "command", ended)
     said = ended.stderr
-    events = [json.loads(line) for line in ended.stdout.splitlines()]
+    events, _ = _read_events(ended)
     for words in NEVER_SAID:
         if words in said:
             yield Difference("messages", "", words, said=said)

@@ -184,6 +184,8 @@ class WholeSearch:
     @property
     def files(self) -> dict[str, str]:
         source = prepend(self.kernel.source, FAULTY_LINES.get(self.fault, ""))
+        if self.client == "command":  # whose stdout must remain JSON
+            source = prepend(source, f"    if n == {self.expected.spans[0][0]}:\n        print('begun')\n")
         if self.client == "script":
             return {"main.py": source + PROGRAM}
         return {"puzzle.py": source, "main.py": f"from puzzle import puzzle\n{PROGRAM}"}

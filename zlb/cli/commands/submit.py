@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
@@ -27,6 +27,7 @@ from zlb.cli.options.puzzle_types import warn
 from zlb.cli.options.submit_options import SubmitFlags
 from zlb.cli.output.memory_errors import explain_lack_of_memory
 from zlb.cli.output.odds import warn_of_bad_odds
+from zlb.cli.output.writer import diverting_prints
 from zlb.core import humanize
 from zlb.core.config import Method
 from zlb.core.errors import ExitCode, ZlbError
@@ -139,7 +140,7 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
     if flags.words is not None:
         for line in ignored:
             warn(line)
-        with explain_lack_of_memory("Split the word list, use fewer slots"):
+        with explain_lack_of_memory("Split the word list, use fewer slots"), _protect_json(flags):
             ctx.exit(_search_words(flags.words, flags, chosen_target))
     # `doubt` is a warning that the request is probably not what the user meant, or empty.
     unplaced, doubt = search_request.make_request(flags, chosen_target)
@@ -152,7 +153,8 @@ def submit(ctx: click.Context, /, **_values: Any) -> None:
         _print_plan(ctx, request, flags)
     if flags.dry_run:
         ctx.exit()
-    ctx.exit(_run(ctx, request, flags))
+    with _protect_json(flags):
+        ctx.exit(_run(ctx, request, flags))
 
 
 def main() -> None:
@@ -208,6 +210,11 @@ def _attach_hardware(ctx: click.Context, request: SearchRequest) -> SearchReques
     """Connect to the engine, or add the devices of `--hash-on`."""
     connected = request._replace(target=_connect_engine(request.target))
     return _add_devices(ctx, connected)
+
+
+def _protect_json(flags: SubmitFlags) -> AbstractContextManager[None]:
+    """With `--json`, what a kernel prints goes to stderr. Otherwise scripts may read it among the hits."""
+    return diverting_prints() if flags.json else nullcontext()
 
 
 def _run(ctx: click.Context, request: SearchRequest, flags: SubmitFlags) -> ExitCode:

@@ -14,7 +14,7 @@ import click
 from zlb.cli.options.command import OutputOptions
 from zlb.cli.output.status_line import is_terminal
 from zlb.cli.output.terminal import Styled, unfiltered
-from zlb.cli.output.writer import Writer, is_pipe, watch_reader
+from zlb.cli.output.writer import Writer, find_stdout, is_pipe, watch_reader
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import JobProgress, WorkerView
@@ -175,7 +175,7 @@ def open_screen(request: SearchRequest, output: OutputOptions) -> Screen:
     if kind == "auto":
         if output.quiet or not terminal:
             return Screen()
-        kind = "plain" if is_pipe(sys.stdout) else "bar"
+        kind = "plain" if is_pipe(find_stdout()) else "bar"
     if kind == "bar" and terminal:
         return LiveScreen(request)
     return Screen() if kind == "none" else PlainScreen(request)

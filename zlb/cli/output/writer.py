@@ -16,7 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stdout
 from queue import SimpleQueue
 from typing import TextIO, cast
 
@@ -31,6 +31,8 @@ READER_GONE_S = 1
 _Queue = SimpleQueue["tuple[_QueuedStream, bytes] | None"]
 OnFailure = Callable[[OSError], bool]
 """Called when stdout cannot be written. Returns whether to try again."""
+
+_diverted: list[TextIO] = []
 
 
 def retry(_: OSError) -> bool:
@@ -47,17 +49,34 @@ def is_pipe(stream: TextIO) -> bool:
         return False
 
 
+@contextmanager
+def diverting_prints() -> Iterator[None]:
+    """Let `print` write to stderr, for users' code. A `Writer` still has stdout."""
+    _diverted.append(sys.stdout)
+    try:
+        with redirect_stdout(sys.stderr):
+            yield
+    finally:
+        _diverted.pop()
+
+
+def find_stdout() -> TextIO:
+    """Return the stream for results, also during `diverting_prints`."""
+    return _diverted[0] if _diverted else sys.stdout
+
+
 def watch_reader(is_over: threading.Event, on_gone: Callable[[OSError], object]) -> None:
     """Call `on_gone` soon after the reader of our pipe has gone (`| head -1`), though nothing may be left to write.
 
     Not if `is_over` is set by then.
     """
+    stdout = find_stdout()
 
     def watch() -> None:
-        if wait_for_closed_pipe(sys.stdout.fileno()) and not is_over.wait(READER_GONE_S):
+        if wait_for_closed_pipe(stdout.fileno()) and not is_over.wait(READER_GONE_S):
             on_gone(os_error(errno.EPIPE))
 
-    if is_pipe(sys.stdout):
+    if is_pipe(stdout):
         threading.Thread(target=watch, name="reader", daemon=True).start()
 
 
@@ -70,7 +89,7 @@ class Writer:
 
     def __init__(self, on_failure: OnFailure) -> None:
         self._queue: _Queue = SimpleQueue()
-        self._out = _QueuedStream(sys.stdout, self._queue, on_failure)
+        self._out = _QueuedStream(find_stdout(), self._queue, on_failure)
         self.out = filtered(cast("TextIO", self._out))
         self.err = filtered(cast("TextIO", _QueuedStream(sys.stderr, self._queue, lambda _: False)))
         self._thread = threading.Thread(target=self._work, name="writer", daemon=True)
