@@ -66,7 +66,8 @@ def test_a_kernel_that_cannot_be_pickled_stays_in_threads(caplog) -> None:
 
     with zlb.Grid(2) as grid:
         assert len(grid.search(locks, range(1000), until="all").result()) == 10
-    assert sum("on one core" in text for text in list_warnings(caplog)) == 1
+    (warning,) = (text for text in list_warnings(caplog) if "on one core" in text)
+    assert "variable lock of a function, which is a lock" in warning
 
 
 @pytest.mark.parametrize("error", [OSError(12, "Cannot allocate memory"), MemoryError()])

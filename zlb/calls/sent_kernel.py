@@ -52,6 +52,11 @@ class SentKernel:
 
             self._sources = collect_sources(kernel.function)
 
+    @property
+    def users_part(self) -> object:
+        """Where `explain_unsendable` looks for what cannot be pickled."""
+        return self._kernel.function if isinstance(self._kernel, FunctionKernel) else self._kernel
+
     def __call__(
         self,
         start: int,

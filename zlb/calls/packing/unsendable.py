@@ -36,6 +36,8 @@ def explain_unsendable(value: object, can_travel: Callable[[object], bool]) -> s
 
     The text is empty if the value can be pickled.
     """
+    if type(value).__module__.startswith("zlb."):  # which the user does not know
+        value = getattr(value, "users_part", value)
     if can_travel(value):
         return ""
     path = _find_culprit(value, can_travel, {}, DEPTH_MAX)
