@@ -176,6 +176,11 @@ def test_a_text_that_grows_in_a_loop_gets_more_room():
     )
 
 
+def test_the_bits_of_a_sha256_fit_a_growing_text():
+    bits = "''.join(bin(byte)[2:].zfill(8) for byte in hashlib.sha256(str(n).encode()).digest())"
+    check_compiled(f"return fold({bits}.encode()) + 1")
+
+
 def test_aliases_see_an_update_and_copies_do_not():
     body = """
         first = alias = hashlib.md5(b"a")

@@ -48,6 +48,8 @@ SERIAL: Variable = HEAP, "serial"
 """The number of the latest object."""
 GROWN_RECORDS_MAX = 5
 """The tuples within a variable whose type still grows. Each pass over such a loop takes longer than the one before."""
+TEXT_ROOM = {64: 16, 128: 32, 256: 64, 512: 256}
+"""The bytes by which a text may grow, for each width of its site. The last holds the bits of a SHA-256."""
 UNROLLING = "!0"
 """The metadata of loops that may be unrolled. `program.py` defines it."""
 
@@ -118,7 +120,7 @@ class Flow(Code):
     def find_room(self) -> int:
         """Return by how many bytes a text may grow at the current site. Like an overflow, a longer one widens that."""
         width = self.findings.used_widths[self.site] = self.findings.plan.widths.get(self.site, WORD)
-        return width // 4
+        return TEXT_ROOM[width]
 
     def give_up_if_longer(self, is_longer: str) -> None:
         self.give_up_if(is_longer, "text that grows so long", Cause.LENGTH, frozenset({self.site}))
