@@ -25,7 +25,7 @@ from zlb.jobs.keeper.service import KeeperService
 from zlb.jobs.recorder import describe_new_job
 from zlb.jobs.stored import format_1, formats, result_store
 from zlb.jobs.stored.file_names import PLANS
-from zlb.jobs.submitter import collection, keeper_contact, submission
+from zlb.jobs.submitter import collection, keeper_choice, keeper_contact, submission
 from zlb.jobs.submitter.checkpoint_jobs import collect_for_reading
 from zlb.jobs.submitter.collected import Collected
 from zlb.jobs.submitter.keeper_choice import choose_keeper
@@ -38,6 +38,7 @@ from zlb.maps.work_kind import FUNCTIONS
 from zlb.membership.grid_target import GridTarget
 from zlb.protocols.jobs.keeper import ScanJobs, StartRunner
 from zlb.protocols.jobs.life import PairControl
+from zlb.protocols.membership.admission import fingerprint_of
 from zlb.wire.call_messages import RunOrder
 from zlb.wire.job_messages import NO_SUCH_JOB, JobRefused, JobReply, KeeperOffer, ListRuns, RefusalCode
 from zlb.wire.job_pair import CopyGrants
@@ -112,6 +113,35 @@ def test_drawback_of_the_best_keeper_is_announced(target, peers, caplog, changes
     assert choose_keeper(target, None).node == node
     (message,) = caplog.messages
     assert warning in message
+
+
+@pytest.mark.parametrize(
+    ("submitter", "stays_on", "is_search", "host"),
+    [
+        ("laptop", True, True, "first"),
+        ("laptop", False, True, "lab"),
+        ("laptop", True, False, "lab"),
+        ("first", True, True, "first"),
+        ("first", False, True, "lab"),
+        ("first", True, False, "lab"),
+        ("desktop", True, True, "first"),
+    ],
+)
+def test_a_search_is_kept_where_the_grid_was_created(
+    tmp_path, monkeypatch, peers, submitter, stays_on, is_search, host
+):
+    grid = OfflineGrid(tmp_path, monkeypatch)
+    here = grid.owner if submitter == "first" else grid.join(submitter)
+    monkeypatch.setattr(keeper_choice, "read_host_name", lambda: submitter)
+    peers.machine = fingerprint_of(here.curve.public)
+    offer = replace(OFFER, holds_searches=True)
+    first = f"first.{fingerprint_of(grid.owner.curve.public)}.p-1"
+    offers = {NODE: offer, first: replace(offer, host="first", stays_on=stays_on, free_bytes=1)}
+    if submitter == "desktop":
+        offers[f"desktop.{peers.machine}.p-1"] = replace(offer, host="desktop")
+    peers.ask_each.return_value = {node: JobReply(1, offer=one) for node, one in offers.items()}
+    target = GridTarget(here.state_dir, 1, ("inproc://lab",))
+    assert choose_keeper(target, None, is_search=is_search).host == host
 
 
 def test_no_other_machine_replaces_a_named_keeper(target, peers):

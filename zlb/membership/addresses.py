@@ -46,7 +46,7 @@ def store_address(record: GridRecord, endpoint: str, is_preferred: bool = True) 
         addresses = [endpoint, *kept]
     else:
         addresses = [*kept, endpoint]
-    owner = _find_owner_key(record)
+    owner = find_owner_key(record)
     # Renewal needs the owner's address, so it stays first.
     addresses.sort(key=lambda known: endpoints.parse(known).key != owner)
     record.addresses = tuple(addresses[:ADDRESSES_KEPT_MAX])
@@ -59,7 +59,8 @@ def _has_moved(old: endpoints.Parts, new: endpoints.Parts) -> bool:
     return is_same_network and (old.key, old.port) == (new.key, new.port)
 
 
-def _find_owner_key(record: GridRecord) -> bytes:
+def find_owner_key(record: GridRecord) -> bytes:
+    """Return the CURVE key of the machine that has created the grid; empty on that machine."""
     return endpoints.parse(record.peers[0]).key if record.peers else b""
 
 
@@ -75,7 +76,7 @@ def list_own_endpoints(record: GridRecord) -> list[str]:
 
 def list_owner_endpoints(record: GridRecord) -> list[Endpoint]:
     """Return all endpoints at which the owner's peer may listen."""
-    owner = _find_owner_key(record)
+    owner = find_owner_key(record)
     return [known for known in list_remote_endpoints(record) if endpoints.parse(known).key == owner]
 
 

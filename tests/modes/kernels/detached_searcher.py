@@ -26,7 +26,7 @@ class DetachedSearcher:
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
         self._servers: dict[str, Server] = {}
-        """The keeper and the tracker, which share a machine, and two volunteers."""
+        """The keeper and the tracker, which share a machine, two volunteers, and an own desktop that is mostly off."""
         self._script: list[str] = []
         """The commands that have started those."""
         self._orders = lab.root / "orders/lie"
@@ -76,11 +76,15 @@ class DetachedSearcher:
             self._start_grid()
         lab.script = list(self._script)
         lab.remove(self._orders)
+        if search.fault == "desktop off":
+            self._servers["desktop"].start()
+            self._servers["desktop"].await_sign("enrolled")
         if search.lie and not search.is_lie_late:
             lab.write(self._orders, "")
         lab.write(lab.project / "puzzle.py", search.make_source(self._orders, lab.control))
         submitted = lab.run(search.make_command(), Terminal(lab.project, {}))
-        if submitted.code or "grant ends on" not in submitted.stderr:
+        signs = "keeper keeps its kernel", "grant ends on"
+        if submitted.code or not all(sign in submitted.stderr for sign in signs):
             raise Stuck(f"the submission has ended with {submitted.code}: {submitted.stderr}")
         self._job = submitted.stdout.strip()
         lab.keep_in_variable(self._job, "job")
@@ -109,6 +113,8 @@ class DetachedSearcher:
                 for name in "volunteer", LIAR:
                     self._servers[name].kill()
                 self._start_volunteers()
+            case "desktop off":
+                self._servers["desktop"].kill()
             case "pause":
                 yield from self._order("pause")
                 self._await_status(lambda job: job["status"] == "paused", "the pause")
@@ -184,6 +190,9 @@ class DetachedSearcher:
         self._servers["tracker"] = Server(lab, desk, [f"--listen=tcp://{desk.address}:7101"])
         self._start_tracker()
         join_grid(lab, desk, Machine("laptop", lab.home), "--own")
+        desktop = make_desk(lab, "desktop", 8)
+        join_grid(lab, desk, desktop, "--own")
+        self._servers["desktop"] = Server(lab, desktop, [*options, "--trust-owner"])
         # The installation consists of links to the packages of this one.
         options += [
             "--sandbox",

@@ -26,7 +26,7 @@ LIES = {"false hits": "2 * (n % 5 in (2, 3))", "skipped hits": "False"}
 """The first also falsifies the true hits. Only a quorum could notice a short slice that merely lacks one."""
 FAULTS = (
     *("keeper reboot", "tracker reboot", "reboot", "tracker rolled back", "volunteers leave"),
-    *("pause", "retry", "cancel", "cancel, keeper off"),
+    *("pause", "retry", "cancel", "cancel, keeper off", "desktop off"),
 )
 
 

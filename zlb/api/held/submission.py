@@ -90,7 +90,10 @@ class HeldSubmission(TrackedSearch):
             log.warning("%s has not started yet: %s", request.job.id, reason)
         if grant is None:
             return [f"{keeper} keeps its kernel; it runs while this machine's peer does"]
-        return [f"{keeper} keeps its kernel", describe_grant(request.job.id, grant)]
+        return [
+            f"{keeper} keeps its kernel; it runs while that machine's peer does",
+            describe_grant(request.job.id, grant),
+        ]
 
     def _store(self) -> None:
         request = self.request

@@ -15,6 +15,7 @@ from zlb.core.ids import NodeId, find_machine
 from zlb.core.machine_names import NamedMachine, resolve_machine
 from zlb.drivers.system.host_name import read_host_name
 from zlb.jobs.folder import FORMAT, Partner
+from zlb.membership.addresses import find_owner_key
 from zlb.membership.bans import read_bans
 from zlb.membership.grid_membership import GridMembership, find_grid
 from zlb.membership.grid_target import GridTarget
@@ -145,6 +146,8 @@ def choose_keeper(
         chosen = _find_named(offers, name, this)
     elif has_standby:
         chosen = _choose_other(offers)
+    elif is_search:
+        chosen = _choose_for_search(offers, grid)
     else:
         chosen = _choose_unnamed(offers)
     if chosen is None and has_standby:
@@ -227,6 +230,17 @@ def check_claimed_name(grid: GridMembership, name: str, keeper: NamedMachine) ->
         resolve_machine(name, [keeper, *map(identify_member, current)])
     elif name != keeper.full_name:
         log.warning(FOREIGN_KEEPER, keeper.full_name)
+
+
+def _choose_for_search(offers: _Offers, grid: GridMembership) -> NodeId | None:
+    """A search cannot move, so the user must know beforehand which machine has to stay on: the grid's first."""
+    if grid.is_owner and offers.stays_on_here:
+        return None
+    first = fingerprint_of(find_owner_key(grid.record))
+    for node, rank in offers.ranks.items():
+        if rank.stays_on and find_machine(node) == first:
+            return node
+    return _choose_unnamed(offers)
 
 
 def _choose_unnamed(offers: _Offers) -> NodeId | None:
