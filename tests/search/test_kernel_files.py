@@ -70,6 +70,13 @@ def test_digits_are_text_for_a_parameter_of_text(search, kind) -> None:
     assert search(source, "--param=salt=007", "--param=by=02").integers == [6]
 
 
+def test_a_float_without_json_gets_advice(search) -> None:
+    source = "import zlb\n@zlb.kernel\ndef f(n: int, rate: float):\n    return n * rate == 2\n"
+    answer = search(source, "--param=rate=0.5")
+    assert answer.code == 2 and "put json: before the value" in answer.err
+    assert search(source, "--param=rate=json:0.5").integers == [4]
+
+
 def test_imported_kernels_and_aliases_need_no_choice(search, tmp_path) -> None:
     (tmp_path / "others.py").write_text(TWO)
     assert search(f"from others import two\n{ONE}alias = one\n").integers == [7]

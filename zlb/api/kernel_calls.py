@@ -347,6 +347,8 @@ def describe_failure(failure: object, work: SearchRange) -> str:
 def _combine_failures(failures: Mapping[str, str]) -> WorkFailed:
     """Name each reason once, the most frequent first. One machine may lack a module while the others meet a bug."""
     peers = {reason: peer for peer, reason in failures.items()}
-    reasons = [reason for reason, _ in Counter(failures.values()).most_common()]
-    texts = [f"{reason} on {show_peer(peers[reason])}" if peers[reason] else reason for reason in reasons]
+    texts = []
+    for reason, count in Counter(failures.values()).most_common():
+        others = f" and {count - 1} more" if count > 1 else ""
+        texts.append(f"{reason} on {show_peer(peers[reason])}{others}" if peers[reason] else reason)
     return WorkFailed("; ".join(texts))

@@ -120,6 +120,8 @@ class FunctionKernel(UserFunction):
                 given = "" if type(value) is kind else f", not {type(value).__name__}"
                 if type(value).__module__ == "numpy":
                     given += ": NumPy's numbers compute differently, so convert it with .item()"
+                elif type(value) is str and kind in (float, bool):
+                    given += ": on the command line, put json: before the value"
                 elif type(value) is int and kind is int:
                     given += ": make a larger one a global variable"
                 raise KernelError(

@@ -27,7 +27,7 @@ from zlb.wire.job_messages import NO_SUCH_JOB, ControlRun, JobReply, ListRuns
 
 NO_KEEPER = (
     "its keeper does not answer for it. It goes on when a peer of zlb 0.13.0 or newer runs there. "
-    "If one does, the kernel is lost: cancel the search, and submit it again"
+    "Only if such a peer is running already, the kernel is lost: cancel the search, and submit it again"
 )
 
 log = logging.getLogger("zlb")
