@@ -116,6 +116,29 @@ def test_a_keeper_that_cannot_load_the_kernel_refuses_it_at_once(desk, detach):
     await_tidiness(desk.state_dir)
 
 
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize("need", ["open('NEEDED.py').close()", "__import__('runpy').run_module('needed')"])
+def test_a_keeper_that_lacks_something_for_a_hit_stops_until_a_retry(desk, detach, tmp_path, need):
+    """The second test of 7 is the keeper's."""
+    body = f"""\
+    while not os.path.exists("{tmp_path}/go"):
+        time.sleep(0.01)
+    if n == 7 and os.path.exists("{tmp_path}/seen"):
+        __import__("sys").path.insert(0, "{tmp_path}")
+        {need.replace("NEEDED", f"{tmp_path}/needed")}
+    if n == 7:
+        open("{tmp_path}/seen", "w").close()
+    return n == 7
+"""
+    job = detach(HEAD + body, "-r:9", "--all").out.strip()
+    (tmp_path / "go").touch()
+    wait_until(lambda: "cannot run the kernel to confirm hits" in desk.status(job)["detail"])
+    assert desk.status(job)["status"] == "running"
+    (tmp_path / "needed.py").touch()
+    desk("retry", job)
+    assert desk("wait", job).integers == [7]
+
+
 def test_without_a_peer_it_is_refused_and_nothing_is_left(desk, hub, tracker):
     Path("puzzle.py").write_text(SEVENS)
     refusal = desk("submit", "--algo=puzzle.py", "--detach", code=5).err

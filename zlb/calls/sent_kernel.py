@@ -67,7 +67,8 @@ class SentKernel:
     ) -> SliceResult | str:
         """Search a slice. Return a text if the kernel fails, because only built-in exceptions travel as data.
 
-        With `claimed`, only those integers are tested, and by the kernel's checker.
+        With `claimed`, only those integers are tested, and by the kernel's checker. A missing module or file then
+        raises, because the machine is at fault, and the search can go on once it has that.
         """
         try:
             if claimed is not None:
@@ -76,7 +77,9 @@ class SentKernel:
             found = self._search(prepared, start, stop, hits_max, [Pattern(*pattern) for pattern in patterns])
             hits = tuple((int(n), bytes(digest)) for n, digest in found.hits)
             samples = tuple(tuple(map(int, numbers)) for numbers in found.samples)
-        except Exception as error:  # noqa: BLE001 - a kernel is anybody's code
+        except Exception as error:  # a kernel is anybody's code
+            if claimed is not None and isinstance(error, ImportError | OSError):
+                raise
             return describe_failure(self.__qualname__, error)
         warnings = read_warnings(prepared)
         if self._is_compared:

@@ -26,8 +26,8 @@ from zlb.wire.job_grant import JobGrant
 from zlb.wire.job_messages import NO_SUCH_JOB, ControlRun, JobReply, ListRuns
 
 NO_KEEPER = (
-    "its keeper does not answer for it. It goes on when a peer of zlb 0.13.0 or newer runs there. "
-    "Only if such a peer is running already, the kernel is lost: cancel the search, and submit it again"
+    "its keeper does not answer for it. Start the peer there, with zlb 0.13.0 or newer, and it goes on. "
+    "If that machine has lost its state directory, submit the search again"
 )
 
 log = logging.getLogger("zlb")

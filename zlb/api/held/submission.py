@@ -136,7 +136,9 @@ class HeldSubmission(TrackedSearch):
                 self._notes.mark_ended(job)
                 self._keeper.release()
                 why = f"{summary.keeper} cannot keep it, because {summary.detail}"
-                raise JobFailed(f"{job} is cancelled: {humanize.text(why)}")
+                raise JobFailed(
+                    f"{job} is cancelled: {humanize.text(why)}. Repair that there, and submit it again"
+                )
             if time.monotonic() >= deadline:
                 return explain_holder(line, summary) or "the trackers have not appointed its keeper"
             time.sleep(POLL_S)
