@@ -210,7 +210,7 @@ def wait(
     """Follow a job to its end. Print the hits of a search, or collect the output and files of a detached job.
 
     Without JOB, collect the jobs that you detached in this directory, or else those of all directories. If there are
-    none, follow the only open job, or the newest. Searches are followed only one at a time. Ctrl-C leaves the jobs
+    none, follow the only open job, or the newest. A search that has ended may need its JOB. Ctrl-C leaves the jobs
     running.
     """
     if takes_all and job is not None:

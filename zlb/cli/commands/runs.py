@@ -108,6 +108,7 @@ def forget(job: str, tracker: tuple[Endpoint, ...], json: bool) -> None:
 
     On a terminal, it asks before it deletes results that were not collected.
 
-    If a search's trackers are gone for good, forget it, so that other commands stop waiting for them.
+    Trackers drop old searches by themselves. If a search's trackers are gone for good, forget it, so that other
+    commands stop waiting for them.
     """
     control(job, "forget", json)
