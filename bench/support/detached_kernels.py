@@ -17,7 +17,9 @@ import psutil
 
 from tests.support.ports import free_ports
 from zlb.core.errors import ExitCode
+from zlb.core.held_searches import name_folder
 from zlb.core.ids import Endpoint
+from zlb.jobs.folder import JobFolder
 from zlb.membership.grid_owner import create_grid
 
 ZLB = sys.executable, "-P", "-m", "zlb"
@@ -62,10 +64,8 @@ def measure_growth(slices: int) -> dict[str, float]:
     Path("sitecustomize.py").write_text(SINGLE_LEASES)
     paths = os.pathsep.join(filter(None, [os.getcwd(), os.environ.get("PYTHONPATH")]))
     with patch.dict(os.environ, PYTHONPATH=paths), _start_servers() as (tracker, servers):
-        _run(*SEARCH, f"--range=:{2 * slices + 10**5}", "--chunk=1", "--detach", tracker)
-        lines = (process for process in psutil.process_iter(["cmdline"]) if process.info["cmdline"])
-        folder = f"zlb.api.held.runner {os.getcwd()}"
-        servers += [process for process in lines if folder in " ".join(process.info["cmdline"])]
+        accepted = _run(*SEARCH, f"--range=:{2 * slices + 10**5}", "--chunk=1", "--detach", tracker)
+        servers.append(_find_runner(json.loads(accepted)["job"]))
         samples = []
         done = 0
         while done < slices:
@@ -127,6 +127,14 @@ def _run_attached(tracker: str, seconds: float) -> int:
     """Return how many integers it has tested in that time, and at least one."""
     events = _run(*SEARCH, "--range=:2**62", f"--timeout={seconds}s", tracker).splitlines()
     return max(1, int(json.loads(events[-1])["tested"]))
+
+
+def _find_runner(search: str) -> psutil.Process:
+    """An earlier search's runner may still be ending, and a new child has its parent's command line for a moment."""
+    words = {"zlb.api.held.runner", str(JobFolder.locate(Path.cwd(), name_folder(search)).path)}
+    processes = psutil.process_iter(["cmdline", "create_time"])
+    runners = [process for process in processes if words <= set(process.info["cmdline"] or ())]
+    return min(runners, key=lambda process: process.info["create_time"])
 
 
 def _measure_memory(processes: list[psutil.Process]) -> int:
