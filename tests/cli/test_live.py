@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from zlb.cli.output import console, screen, writer
+from zlb.cli.output import console, writer
 from zlb.cli.output.console import SafeConsole
 from zlb.core.events import HitFound, NeighbourUp, Notice
 
@@ -190,7 +190,7 @@ def test_results_for_a_pipe_get_lines_instead_of_a_display_that_could_erase_them
     """As in `zlb submit … | tee answer.txt`, which prints to the same terminal."""
     reader, end = os.pipe()
     with os.fdopen(end, "w") as pipe:
-        monkeypatch.setattr(screen, "sys", SimpleNamespace(stdout=pipe, stderr=terminal))
+        monkeypatch.setattr(writer, "sys", SimpleNamespace(stdout=pipe, stderr=terminal))
         grid.script = lambda job: [grid.progress(job, n * SECOND, n << 20) for n in range(7)]
         submit_on_terminal(submit, "-d", "20")
     os.close(reader)
