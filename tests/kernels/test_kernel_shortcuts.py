@@ -346,7 +346,7 @@ def used_variants(monkeypatch):
     monkeypatch.delenv(VARIABLE, raising=False)
     monkeypatch.setattr("zlb.kernels.hashes.searching.search.FEW", 0)
     monkeypatch.setattr(loop_tiers, "RETRY_S", 0)
-    monkeypatch.setattr(loop_tiers.LoopTiers, "record_call", lambda _, finder, *__: used.add(finder._variant))
+    monkeypatch.setattr(loop_tiers.LoopTiers, "record_call", lambda _, finder, *__: used.add(finder.variant))
     return used
 
 
