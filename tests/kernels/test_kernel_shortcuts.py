@@ -377,4 +377,5 @@ def test_vectors_take_over_if_the_sha1_instructions_fail_their_proof(used_varian
     monkeypatch.setattr("zlb.kernels.hashes.codegen.message_rows.Layout.schedule_quads", wrong_table)
     check_planted(Random(0), "sha1", "[a-z]:7", 0, 0)
     assert used_variants == {VARIANTS["avx2"]}
-    warn.assert_called_once_with("shani_sha1", "sha1", "a hit in lane 0 of stream 0", "avx2")
+    fault = "failed its self-test (it missed a hit in lane 0 of stream 0)"
+    warn.assert_called_once_with("shani_sha1", "sha1", fault, "avx2")
