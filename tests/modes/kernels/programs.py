@@ -183,11 +183,12 @@ def draw_for_numba(rng: Random) -> list[str]:
     return [*first, *rng.sample(steps, 3), "return (a % 1009 + items[0] % 1013 + items[-1] % 7) + 1"]
 
 
+WORD_PRODUCT = "total += int(WORDS[n % 16] * WORDS[n % 7] & 0xFF)"
 NUMBA_IDIOMS = (
     "for item in {n % 10, n % 1000, 9}:\n    total += item",
     "waiting = {n % 7, n % 1001, 64}\nwhile waiting:\n    total ^= waiting.pop()",
     "items = list({n % 9, n % 500, 8})\nitems.sort()\ntotal += items[0]",
-    "total += int(WORDS[n % 16] * WORDS[n % 7] & 0xFF)",
+    WORD_PRODUCT,
     "total += int(WORDS[n % 16] * 101 & 0xFF)",
     "sums = np.full(2, 2**40)\nsums[0] += WORDS[n % 16]\ntotal += int(sums[0] % 1009)",
     "if ~(WORDS[n % 16] > 99):\n    total += 5",
@@ -204,7 +205,8 @@ def draw_numba_idioms(rng: Random, omitted: Collection[int]) -> DrawnKernel:
     kept = [idiom for at, idiom in enumerate(drawn) if at not in omitted]
     body = "\n".join(["total = int(np.sort(np.arange(n % 5 + 1))[-1])", *kept, "return total % 1009 + 1"])
     source = f"{head}\n\n@zlb.kernel\ndef puzzle(n: int):\n{indent(body, '    ')}\n"
-    return DrawnKernel(source, {}, [(0, SHORT_SPAN)], len(drawn), must_compile=True)
+    exceeds_int64 = dtype == "uint32" and WORD_PRODUCT in kept  # every release leaves such integers to Python
+    return DrawnKernel(source, {}, [(0, SHORT_SPAN)], len(drawn), must_compile=not exceeds_int64)
 
 
 class Statements:
