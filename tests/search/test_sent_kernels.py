@@ -207,11 +207,15 @@ def test_a_peer_on_which_the_kernel_fails_is_named_once_and_the_other_goes_on(se
     assert re.findall(r"(\S+) gets no more of this search: \S", answer.err) == list_nodes(peers)[:1]
 
 
-def test_a_failure_on_all_peers_names_one_and_counts_the_others(search, peers) -> None:
-    write_kernel(peers, "odd.py", "if n == 499:\n    raise MemoryError")
+@pytest.mark.parametrize(
+    ("fault", "reason"),
+    [("raise MemoryError", "with n = 499)"), ("sys.exit(0)", "kernel odd failed: SystemExit: 0")],
+)
+def test_a_failure_on_all_peers_names_one_and_counts_the_others(search, peers, fault, reason) -> None:
+    write_kernel(peers, "odd.py", f"if n == 499:\n    {fault}")
     answer = search("odd.py", "--range=:500", "--all")
     assert answer.code == 6
-    assert re.search(r"with n = 499\) on \S+ and 1 more", answer.err), answer.err
+    assert re.search(rf"{re.escape(reason)} on \S+ and 1 more", answer.err), answer.err
 
 
 def test_a_peer_that_never_starts_does_not_hold_up_the_lowest_hit(search, peers) -> None:

@@ -77,7 +77,7 @@ class SentKernel:
             found = self._search(prepared, start, stop, hits_max, [Pattern(*pattern) for pattern in patterns])
             hits = tuple((int(n), bytes(digest)) for n, digest in found.hits)
             samples = tuple(tuple(map(int, numbers)) for numbers in found.samples)
-        except Exception as error:  # a kernel is anybody's code
+        except (Exception, SystemExit) as error:  # a kernel is anybody's code
             if claimed is not None and isinstance(error, ImportError | OSError):
                 raise
             return describe_failure(self.__qualname__, error)
