@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.changed_tests import CannotCompare, choose_tests
 from tests.support.project_trees import write_files
-from tests.support.scopes import ALTERNATING, choose_sample, read_rotation
+from tests.support.scopes import choose_sample, read_rotation
 from tests.support.skips import needs_programs
 
 FILES = {
@@ -225,24 +225,6 @@ def test_the_night_runs_the_cases_that_a_sample_omits(root, tmp_path, monkeypatc
     assert chosen == ["a[1]", "a[2]", "b[1]", "b[2]"]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("options", "left"), [((), ["b[0]", "b[1]"]), (("--whole=tests/jobs",), [])])
-def test_slow_tests_of_a_costly_file_alternate_unless_it_has_changed(
-    root, tmp_path, monkeypatch, options, left
-):
-    assert all((root / path).exists() for path in ALTERNATING)
-    monkeypatch.chdir(tmp_path)
-    slow = "@mark.slow\n@mark.parametrize('n', range(2))\ndef test_{}(n): ...\n"
-    source = "from pytest import mark\n" + slow.format("a") + "def test_quick(): ...\n"
-    source += "@mark.end_to_end\n" + slow.format("story") + slow.format("b") + slow.format("c")
-    write_files({"tests/jobs/test_mornings.py": source, "tests/jobs/test_other.py": source})
-    shutil.copy(root / "tests/support/scopes.py", "conftest.py")
-    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-m", "nightly", *options]
-    ended = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert "deselected" in ended.stdout, ended
-    assert [line.partition("::test_")[2] for line in ended.stdout.splitlines() if "::" in line] == left
-
-
 @pytest.mark.parametrize(("count", "step", "size"), [(2, 5, 1), (4, 3, 2), (12, 4, 3)])
 def test_samples_of_one_size_rotate_through_all_cases(count, step, size):
     samples = [choose_sample(count, step, rotation) for rotation in range(100, 100 + count)]
@@ -289,25 +271,43 @@ def test_computes_for_ever():
 }
 
 
+def run_fresh(root, monkeypatch, *arguments):
+    monkeypatch.setenv("PYTHONPATH", str(root))
+    plugins = "-p", "tests.support.scopes", "-p", "tests.support.fresh_interpreters"
+    command = [sys.executable, "-Pm", "pytest", *plugins, "-q", "--fresh=1", *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.slow
+def test_a_file_fails_if_its_interpreter_exits_early_with_status_0(root, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    fixture = "@pytest.fixture\ndef leaving():\n    yield\n    os._exit(0)\n"
+    sources = {
+        "import": "os._exit(0)",
+        "first": "def test_leaves(): os._exit(0)\ndef test_later(): ...",
+        "last": "def test_earlier(): ...\ndef test_leaves(): os._exit(0)",
+        "teardown": f"{fixture}def test_leaves(leaving): ...",
+        "empty": "",
+        "whole": "def test_stays(): ...",
+    }
+    write_files({f"test_{name}.py": f"import os, pytest\n{source}\n" for name, source in sources.items()})
+    ended = run_fresh(root, monkeypatch)
+    failed = [line.split()[1] for line in ended.stdout.splitlines() if line.startswith("FAILED")]
+    assert ended.returncode == 1
+    assert failed == [
+        "test_first.py::test_leaves",
+        "test_import.py",
+        "test_last.py::test_leaves",
+        "test_teardown.py::test_leaves",
+    ]
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(1800)  # its computing file gets only the CPU time that other tests leave
 def test_each_file_gets_a_fresh_interpreter_and_all_failures_are_reported(root, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("PYTHONPATH", str(root))
     write_files(FRESH_SUITE)
-    plugins = "-p", "tests.support.scopes", "-p", "tests.support.fresh_interpreters"
-    command = [
-        sys.executable,
-        "-Pm",
-        "pytest",
-        *plugins,
-        "-q",
-        "--fresh=1",
-        "--durations=9",
-        "-k",
-        "not deselected",
-    ]
-    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    ended = run_fresh(root, monkeypatch, "--durations=9", "-k", "not deselected")
     assert ended.returncode == 1 and "3 failed, 3 passed, 1 deselected, 1 error" in ended.stdout, ended
     for text in (
         "said aloud",

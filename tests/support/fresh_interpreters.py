@@ -160,9 +160,12 @@ class Dispatcher:
         match message:
             case "collected", int(count), int(deselected):
                 session.testscollected += count
+                lane.unfinished = count
                 hook.pytest_deselected(items=[SimpleNamespace()] * deselected)
             case "started", str(nodeid):
                 lane.test = nodeid
+            case "finished":
+                lane.unfinished -= 1
             case "report", dict(fields):
                 report = hook.pytest_report_from_serializable(config=self._config, data=fields)
                 if report.when == "collect":
@@ -172,7 +175,7 @@ class Dispatcher:
             case FileEnded(status=status):
                 name = os.path.relpath(lane.file.path, self._config.rootpath)
                 self._ended[name] = message
-                if status:
+                if status or lane.unfinished != 0:  # `os._exit(0)` looks like success
                     self._report_crash(lane.test or name, name, status)
                 lane.begin_next_file()
 
@@ -205,6 +208,8 @@ class Lane:
         """None once the queue is empty."""
         self.test = None
         """The file's latest test, which is blamed for a crash."""
+        self.unfinished = None
+        """How many of the file's tests have yet to finish; None until they are collected."""
         self._queue = queue
         self.connection, other_end = Pipe()
         run_folder = session.config._tmp_path_factory.getbasetemp()
@@ -217,7 +222,7 @@ class Lane:
 
     def begin_next_file(self):
         self.file = self._queue.popleft() if self._queue else None
-        self.test = None
+        self.test = self.unfinished = None
         if self.file:
             self.connection.send(self.file)
 
@@ -337,6 +342,9 @@ class Forwarder:
 
     def pytest_runtest_logstart(self, nodeid):
         self._connection.send(("started", nodeid))
+
+    def pytest_runtest_logfinish(self):
+        self._connection.send("finished")
 
     def pytest_runtest_logreport(self, report):
         fields = self._config.hook.pytest_report_to_serializable(config=self._config, report=report)

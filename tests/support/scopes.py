@@ -2,7 +2,6 @@
 
 `--fast` leaves out slow tests, unless they are marked `end_to_end` or lie in a file or folder that `--whole` names.
 Of a test marked `sampled(N)`, every Nth case runs, and the others are `nightly`. The commit chooses which ones.
-It likewise chooses half of the slow tests of each file in `ALTERNATING`.
 """
 
 import re
@@ -24,24 +23,6 @@ COMPUTING = (
     "tests/kernels/test_opencl_loops.py",
 )
 """The folders and files whose tests have no deadline in real time."""
-ALTERNATING = (
-    *(f"tests/calls/test_{name}.py" for name in ("gpu_calls", "ordinary_programs")),
-    *(
-        f"tests/commands/test_{name}.py"
-        for name in ("command_places", "path_kinds", "project_packages", "requirements")
-    ),
-    *(f"tests/jobs/test_{name}.py" for name in ("collecting", "delivered_once", "detached", "held_searches")),
-    *(f"tests/jobs/test_{name}.py" for name in ("mornings", "undo_jobs")),
-    *(f"tests/kernels/test_{name}.py" for name in ("function_search", "kernel_njit")),
-    *(f"tests/workspace/project/test_{name}.py" for name in ("moved_in", "observed_paths")),
-    "tests/examples/test_examples.py",
-    "tests/maps/test_checkpoint.py",
-    "tests/search/test_sent_kernels.py",
-    "tests/tracker/test_jobs.py",
-    "tests/web/test_browser.py",
-    "tests/workflows/test_snakemake.py",
-)
-"""The costliest files that repeat one feature in many situations. Those on permissions and old releases stay whole."""
 SLOW_FILE = re.compile(rb"^pytestmark = .*mark\.(slow|nightly)", re.MULTILINE)
 
 
@@ -89,29 +70,8 @@ def _leave_to_the_night(items, rotation):
                 case.add_marker(pytest.mark.nightly)
 
 
-def _alternate(items, rotation):
-    """Leave every other test to the night, with all its cases."""
-    files = defaultdict(lambda: defaultdict(list))
-    for item in filter(_may_alternate, items):
-        files[item.path][item.originalname].append(item)
-    for tests in files.values():
-        chosen = choose_sample(len(tests), 2, rotation)
-        for index, cases in enumerate(tests.values()):
-            for case in () if index in chosen else cases:
-                case.add_marker(pytest.mark.nightly)
-
-
-def _may_alternate(item):
-    config = item.config
-    if not _lies_in(item.path, ALTERNATING, config) or _lies_in(item.path, config.getoption("whole"), config):
-        return False
-    return _is_slow(item) and not any(map(item.get_closest_marker, ("end_to_end", "nightly")))
-
-
 def pytest_collection_modifyitems(config, items):
-    rotation = read_rotation(config.rootpath)
-    _leave_to_the_night(items, rotation)  # pytest's own hook for -m runs later
-    _alternate(items, rotation)
+    _leave_to_the_night(items, read_rotation(config.rootpath))  # pytest's own hook for -m runs later
     kept, omitted = [], []
     for item in items:
         if (
