@@ -21,8 +21,8 @@ ROOT = Path(__file__).resolve().parents[2]
 FIRST, SECOND, THIRD = "1415f22", "6cafd2f", "d1581b6"
 RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6 = "aacb65c", "d8c8262", "9abce9f", "9d0917b"
 RELEASE_0_7, RELEASE_0_8, RELEASE_0_9, RELEASE_0_10 = "40d97d4", "b3473b4", "9c4c0ef", "bb4c079"
-RELEASE_0_11, RELEASE_0_12 = "85a11a3", "d5ba7ed"
-PREVIOUS = RELEASE_0_12
+RELEASE_0_11, RELEASE_0_12, RELEASE_0_13 = "85a11a3", "d5ba7ed", "78636a7"
+PREVIOUS = RELEASE_0_13
 """The latest release. A test of one release's peculiarity names that release instead."""
 CURRENT = "current"
 DEADLINE_S = 200

@@ -51,6 +51,7 @@ later_releases = pytest.mark.parametrize(
         "bb4c079",
         "85a11a3",
         "d5ba7ed",
+        "78636a7",
     ],
     indirect=True,
 )
@@ -68,6 +69,7 @@ recent_releases = pytest.mark.parametrize(
         "bb4c079",
         "85a11a3",
         "d5ba7ed",
+        "78636a7",
     ],
     indirect=True,
 )

@@ -13,6 +13,7 @@ from tests.compat.releases import (
     RELEASE_0_9,
     RELEASE_0_10,
     RELEASE_0_11,
+    RELEASE_0_12,
 )
 from tests.modes.choices import draw_changes, list_changes, list_choices, mentions
 from tests.modes.commands import Commands
@@ -28,7 +29,7 @@ Change = tuple[str, dict]
 CANDIDATES = 6
 BEFORE_0_7 = RELEASE_0_4, RELEASE_0_5, RELEASE_0_6
 BEFORE_0_8 = *BEFORE_0_7, RELEASE_0_7
-BEFORE_0_12 = *BEFORE_0_8, RELEASE_0_8, RELEASE_0_9, RELEASE_0_10, RELEASE_0_11
+BEFORE_0_13 = *BEFORE_0_8, RELEASE_0_8, RELEASE_0_9, RELEASE_0_10, RELEASE_0_11, RELEASE_0_12
 MODE_WEIGHTS = {"upgraded": 1, "upgraded-detached": 1, "from-0.4": 1, "from-0.4-detached": 1, "standby": 2}
 USUAL_WEIGHT = 4
 SHARED_MODES = ("shared-peer", "shared-keeper", "shared-keeper")
@@ -105,7 +106,7 @@ def draw_scenario(
     if release.startswith(BEFORE_0_8) and ALL_MODES[mode].has_standby:
         mode = "far-keeper"
     if (
-        release.startswith(BEFORE_0_12) and ALL_MODES[mode].first_release == PREVIOUS
+        release.startswith(BEFORE_0_13) and ALL_MODES[mode].first_release == PREVIOUS
     ):  # that would be a downgrade
         mode = "detached" if ALL_MODES[mode].is_detached else "no-grid"
     kind = ALL_KINDS[rng.choice(kinds)]

@@ -6,7 +6,7 @@ import sysconfig
 from collections.abc import Iterator
 from contextlib import suppress
 
-from tests.compat.releases import PREVIOUS
+from tests.compat.releases import RELEASE_0_12
 from tests.modes.grids import Machine, Server, join_grid, make_desk
 from tests.modes.installation import Unavailable
 from tests.modes.kernels.detached_searches import DetachedSearch
@@ -106,7 +106,7 @@ class DetachedSearcher:
                 keeper.start()
                 self._start_tracker()
             case "tracker rolled back":
-                self._start_tracker(PREVIOUS)
+                self._start_tracker(RELEASE_0_12)
                 self._await_status(lambda job: _says(job, "needs zlb 0.13.0"), "the reason")
                 self._start_tracker()
             case "volunteers leave":
