@@ -32,7 +32,7 @@ def puzzle(n):
 """
 SINGLE_LEASES = """
 import sys
-if "zlb.api.held.runner" in sys.orig_argv:
+if "zlb.sent.held.runner" in sys.orig_argv:
     from unittest.mock import patch
     patch("zlb.protocols.search.worker.work_queue.WorkQueue._take_neighbours", lambda *_: None).start()
 """
@@ -131,7 +131,7 @@ def _run_attached(tracker: str, seconds: float) -> int:
 
 def _find_runner(search: str) -> psutil.Process:
     """An earlier search's runner may still be ending, and a new child has its parent's command line for a moment."""
-    words = {"zlb.api.held.runner", str(JobFolder.locate(Path.cwd(), name_folder(search)).path)}
+    words = {"zlb.sent.held.runner", str(JobFolder.locate(Path.cwd(), name_folder(search)).path)}
     processes = psutil.process_iter(["cmdline", "create_time"])
     runners = [process for process in processes if words <= set(process.info["cmdline"] or ())]
     return min(runners, key=lambda process: process.info["create_time"])

@@ -31,7 +31,7 @@ SEVENS = HEAD + "    return n % 10 == 7\n"
 
 def list_runners(state_dir):
     found = psutil.process_iter(["cmdline"])
-    line = f"zlb.api.held.runner {state_dir}"
+    line = f"zlb.sent.held.runner {state_dir}"
     return [process for process in found if line in " ".join(process.info["cmdline"] or ())]
 
 

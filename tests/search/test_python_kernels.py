@@ -72,7 +72,7 @@ def test_a_kernel_that_cannot_be_pickled_stays_in_threads(caplog) -> None:
 
 @pytest.mark.parametrize("error", [OSError(12, "Cannot allocate memory"), MemoryError()])
 def test_a_kernel_whose_pickle_has_no_room_stays_in_threads(tmp_path, caplog, monkeypatch, error) -> None:
-    monkeypatch.setattr("zlb.api.kernel_calls.pack_spec", Mock(side_effect=error))
+    monkeypatch.setattr("zlb.sent.kernel_calls.pack_spec", Mock(side_effect=error))
     with zlb.Grid(2) as grid:
         assert len(grid.search(make_visitor(tmp_path), range(500), until="all").result()) == 50
     assert sum("on one core" in text and "memory" in text for text in list_warnings(caplog)) == 1

@@ -611,11 +611,11 @@ class Grid(Executor):
         return start_job(request, Job) if isinstance(kernel, str) else start_kernel_job(request)
 
     def _open_kernel_calls(self, options: Options, request: SearchRequest) -> KernelRuns:
-        from zlb.api.kernel_calls import open_kernel_calls
+        from zlb.api.kernel_machines import open_grid_calls
 
         if not request.sends_kernel or options.verify == "shares":  # the search checks samples itself
             options = options._replace(verify=None)
-        return open_kernel_calls(self._machines, self._calls, options, request)
+        return open_grid_calls(self._machines, self._calls, options, request)
 
     def job(self, id: str | os.PathLike[str]) -> Job:  # noqa: A002 - as it is called everywhere
         """Return the `DetachedJob` that this machine has submitted, or the `Job` at the trackers.

@@ -4,7 +4,7 @@
     r-7Q2MXK         its folder on the keeper, and the subject of its grant
     j-7Q2MXK-3fa2    its *holder*: the node on the keeper that coordinates it, with a new suffix at each start
 
-These names are part of the protocol. `api/held/` has the design.
+These names are part of the protocol. `sent/held/` has the design.
 """
 
 from __future__ import annotations
@@ -14,6 +14,8 @@ import re
 from zlb.core.limits import NODE_ID_BYTES_MAX
 
 SENT = "sent:"
+RUNNER_MODULE = "zlb.sent.held.runner"
+"""What a keeper starts for such a folder. It only starts the process, and imports none of it."""
 _HOLDER = re.compile(r"(j-[0-9A-Z]{6})-[0-9a-f]{4}")
 
 

@@ -8,6 +8,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+from zlb.core.held_searches import RUNNER_MODULE
 from zlb.drivers.random_names import RUN_PREFIX, draw_job_id
 from zlb.drivers.system.process_trees import start_detached
 from zlb.jobs.folder import JobFolder
@@ -52,5 +53,5 @@ class EarlyRunner:
 
 def make_runner_command(python: str, folder: JobFolder, *options: str) -> list[str]:
     is_held = folder.exists() and folder.read_record().is_held
-    module = "zlb.api.held.runner" if is_held else "zlb.jobs.runner"
+    module = RUNNER_MODULE if is_held else "zlb.jobs.runner"
     return [python, "-P", "-m", module, os.fspath(folder.path), *options]

@@ -1,4 +1,4 @@
-"""The node that coordinates one held search on its keeper. See `api/held/` for the design."""
+"""The node that coordinates one held search on its keeper. See `sent/held/` for the design."""
 
 from __future__ import annotations
 

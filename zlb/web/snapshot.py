@@ -10,7 +10,6 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
-from zlb.api.held.keeper import explain_holder
 from zlb.api.status_fields import (
     format_time,
     host_fields,
@@ -40,6 +39,7 @@ from zlb.protocols.search.coordinator.range_map import DONE, FLAG_BITS, LEASED, 
 from zlb.protocols.tracker.commands import OPEN, Status
 from zlb.protocols.tracker.queries import JobLine
 from zlb.search.wait_reasons import NO_COORDINATOR
+from zlb.sent.held.keeper import explain_holder
 from zlb.web.grid_link import ENDED_SHOWN, Hits, TrackerPoll
 from zlb.web.job_goal import JobGoal, describe_result, read_goal
 from zlb.web.searches import HostedSearch

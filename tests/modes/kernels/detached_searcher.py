@@ -163,7 +163,7 @@ class DetachedSearcher:
         def list_leftovers() -> list[str]:
             homes = self.lab.home, self._servers["keeper"].machine.home
             folders = [str(path) for home in homes for path in (home / JOBS).glob("*")]
-            return folders + [line for line in describe_descendants([]) if "zlb.api.held" in line]
+            return folders + [line for line in describe_descendants([]) if "zlb.sent.held" in line]
 
         with suppress(Stuck):
             self.lab.wait_until(lambda: not list_leftovers(), "tidy machines")

@@ -26,7 +26,6 @@ from zlb.api.catalog.handles import (
 )
 from zlb.api.catalog.listing import CatalogEntry, JobListing, Silence
 from zlb.api.catalog.tracker_source import TrackerSource
-from zlb.api.held.keeper import SearchKeeper
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import Unreachable
@@ -38,6 +37,7 @@ from zlb.jobs.folder import JOB_ID, JobFolder, list_folders, list_jobs_of
 from zlb.jobs.views.local_run import CheckpointRunView
 from zlb.jobs.views.lookup import JobFinder, KeptRunView, ListedRun
 from zlb.search.search_notes import SearchNotes
+from zlb.sent.held.keeper import SearchKeeper
 from zlb.tracker.lookup import Endpoints
 from zlb.wire.job_messages import NO_SUCH_JOB
 

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from zlb.api.catalog.listing import CatalogEntry
-from zlb.api.held.keeper import SearchKeeper
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.held_searches import is_held
 from zlb.core.ids import JobId
@@ -24,6 +23,7 @@ from zlb.nodes.program_board import ProgramJob
 from zlb.protocols.tracker import commands, queries
 from zlb.protocols.tracker.commands import OPEN, Status
 from zlb.search.search_notes import SearchNote, SearchNotes
+from zlb.sent.held.keeper import SearchKeeper
 from zlb.tracker.lookup import Endpoints
 from zlb.wire.job_messages import AttemptFilter
 

@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING
 
 from zlb.api.catalog.handles import TrackedHandle, describe_note, is_outage
 from zlb.api.catalog.listing import CatalogEntry, JobListing, Silence
-from zlb.api.held.keeper import SearchKeeper
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.membership.own_nodes import identify_grid
 from zlb.protocols.tracker.commands import OPEN
 from zlb.search.search_notes import SearchNote, SearchNotes
+from zlb.sent.held.keeper import SearchKeeper
 from zlb.tracker.lookup import Endpoints, FoundTrackers, find_trackers, locate_cluster
 
 if TYPE_CHECKING:

@@ -245,7 +245,7 @@ def _attach_calls(request: SearchRequest, flags: SubmitFlags) -> SearchRequest:
         target = target._replace(peers=(), trackers=())  # also if this machine becomes their substitute
 
     def open_calls(placed: SearchRequest) -> KernelRuns:
-        from zlb.api.kernel_calls import open_command_calls
+        from zlb.api.kernel_machines import open_command_calls
 
         try:
             return open_command_calls(target, verify, is_sent and flags.volunteers, placed)
@@ -345,9 +345,12 @@ def _search(request: SearchRequest, flags: SubmitFlags) -> ExitCode:
 
 
 def _open_held(request: SearchRequest, flags: SubmitFlags) -> TrackedSearch:
-    from zlb.api.held.submission import HeldSubmission
+    from zlb.api.kernel_machines import open_command_submission
 
-    return HeldSubmission(request, flags.volunteers)
+    is_chosen = "verify" in flags.typed | flags.from_environment
+    return open_command_submission(
+        request, request.options.verify_text if is_chosen else None, flags.volunteers
+    )
 
 
 def _show_direct(search: DirectSearch, output: shared.OutputOptions) -> ExitCode:

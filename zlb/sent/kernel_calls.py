@@ -23,26 +23,20 @@ import logging
 import sys
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from concurrent.futures import CancelledError
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 
 import msgspec
 
-from zlb.api.grid_queues import GridQueues, plan_tracking
-from zlb.api.machines import GridMachines
-from zlb.api.slice_call import NoMachineLeft, SliceCall, SliceEnd, SliceTerms
-from zlb.api.slice_machines import SliceMachines, show_peer
 from zlb.calls.client.call_queue import CallQueue, QueueHold
+from zlb.calls.client.check_rule import CheckRule
 from zlb.calls.client.lifecycle import CallSpec, pack_spec
-from zlb.calls.client.options import DEFAULT_OPTIONS, Options
+from zlb.calls.client.options import Options
 from zlb.calls.client.tally import CallTally, format_error
 from zlb.calls.packing.own_modules import list_own_imported
 from zlb.calls.packing.pickled_calls import pack_by_value, travels_by_value
-from zlb.calls.packing.resources import cores_here
-from zlb.calls.program.submitter.environment import NamedVariables
-from zlb.calls.program.submitter.program_tracker import ProgramTracker
 from zlb.calls.sent_kernel import SentKernel, SliceResult
 from zlb.core import humanize
 from zlb.core.config import Method
@@ -53,10 +47,10 @@ from zlb.core.limits import COUNT_MAX, SAMPLES_PER_PART_MAX
 from zlb.core.work import Outcome, Searched, SearchRange, Work, WorkFailed, make_hits
 from zlb.kernels import long_integers
 from zlb.kernels.function_kernel import FunctionKernel
-from zlb.maps.work_kind import FUNCTIONS
-from zlb.membership.grid_target import GridTarget
 from zlb.search.kernel_runs import KernelRuns
 from zlb.search.request import SearchRequest
+from zlb.sent.slice_call import NoMachineLeft, SliceCall, SliceEnd, SliceTerms
+from zlb.sent.slice_machines import SliceMachines, show_peer
 
 BACKUP_S_FIRST = 5.0
 """How long a slice's first backup may take. The pause after it is as long, and both double each time."""
@@ -255,18 +249,17 @@ class KernelCalls(KernelRuns):
 
 
 def open_kernel_calls(
-    machines: GridMachines, queue: CallQueue, options: Options, request: SearchRequest
+    queue: CallQueue, options: Options, rule: CheckRule, request: SearchRequest, lacks_modules: bool
 ) -> KernelCalls:
-    """Return the calls of a search, with its kernel as it is now.
+    """Return the calls of a search, with its kernel as it is now. `rule` says how they are verified.
 
-    Raise `TypeError` if that cannot be pickled, `ValueError` if these machines cannot do the `verify` of `options`, and
+    Raise `TypeError` if the kernel cannot be pickled, `ValueError` if the machines cannot follow the rule, and
     `ZlbError` if no peer takes calls.
     """
     hold = queue.hold()
     with ExitStack() as on_failure:
         on_failure.callback(queue.release, hold)
-        check = machines.read_check_rule(options).open_check(queue)
-        lacks_modules = machines.find_target().engine is not None and queue.program.project is None
+        check = rule.open_check(queue)
         function = wrap_kernel(request, check is not None, lacks_modules)
         spec = pack_spec(hold, options._replace(timeout=None, check=check), function)
         on_failure.pop_all()
@@ -275,31 +268,6 @@ def open_kernel_calls(
     tally = queue.tallies.add_map(request.name or request.job.kernel, min(request.size, COUNT_MAX))
     tally.search = request.job.id
     return KernelCalls(queue, hold, spec, tally)
-
-
-def plan_command_calls(
-    target: GridTarget, uses_volunteers: bool
-) -> tuple[GridMachines, Callable[[], ProgramTracker]]:
-    """Return the machines of a command's search, which has no grid, and what makes the tracker of its program."""
-    machines = GridMachines(FUNCTIONS, target.endpoints, target.state_dir, None, uses_volunteers)
-    machines.target = target._replace(slots=target.slots or cores_here())
-    variables = NamedVariables(None, has_volunteers=uses_volunteers)
-    machines.list_withheld = variables.list_withheld
-    return machines, plan_tracking(None, (), None, None, None, variables)
-
-
-def open_command_calls(
-    target: GridTarget, verify: str | None, uses_volunteers: bool, request: SearchRequest
-) -> KernelCalls:
-    """Return the calls of a command's search. They end with the search."""
-    machines, track_program = plan_command_calls(target, uses_volunteers)
-    queues = GridQueues(machines, None, track_program)
-    try:
-        return open_kernel_calls(
-            machines, queues.open_calls(), DEFAULT_OPTIONS.change(verify=verify), request
-        )
-    finally:
-        queues.shut_down(wait=False, cancel_waiting=False, cancel_running=False)
 
 
 def wrap_kernel(request: SearchRequest, is_compared: bool, lacks_modules: bool) -> SentKernel:

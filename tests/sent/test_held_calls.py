@@ -7,12 +7,12 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from zlb.api.held.calls import HeldCalls
-from zlb.api.kernel_calls import Slice
-from zlb.api.slice_call import SliceEnd
-from zlb.api.slice_machines import SliceMachines
 from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.core.work import Searched, SearchRange, WorkFailed, make_hits
+from zlb.sent.held.calls import HeldCalls
+from zlb.sent.kernel_calls import Slice
+from zlb.sent.slice_call import SliceEnd
+from zlb.sent.slice_machines import SliceMachines
 
 WORK = SearchRange("sent:puzzle", b"", 0, 20, 100)
 CLAIMED = [(3, b"a"), (7, b"b"), (13, b"c"), (17, b"d")]
@@ -57,7 +57,7 @@ def test_unconfirmed_hits_never_reach_the_coordinator(confirm):
 def test_only_a_trusted_peers_failure_can_end_the_search(peer, is_patient, monkeypatch):
     """A patient call waits for a further machine. Any other fails if none is left."""
     make_call = MagicMock(side_effect=lambda *_: MagicMock())
-    monkeypatch.setattr("zlb.api.kernel_calls.SliceCall", make_call)
+    monkeypatch.setattr("zlb.sent.kernel_calls.SliceCall", make_call)
     queue = MagicMock()
     queue.find_referee().is_volunteer = "volunteer".__eq__
     caught = [SimpleNamespace(node="liar")]

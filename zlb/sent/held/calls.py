@@ -6,9 +6,6 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError, Future
 from functools import partial
 
-from zlb.api.kernel_calls import KernelCalls, Slice, describe_failure, read_result
-from zlb.api.slice_call import SliceCall, SliceEnd, SliceTerms
-from zlb.api.slice_machines import SliceMachines, show_peer
 from zlb.calls.client.call_queue import CallQueue
 from zlb.calls.client.lifecycle import CallSpec
 from zlb.calls.client.tally import CallTally
@@ -19,6 +16,9 @@ from zlb.core.ids import RunId
 from zlb.core.work import Oracle, Outcome, Searched, SearchRange, WorkFailed
 from zlb.protocols.tracker.commands import Accusation
 from zlb.search.direct_search import MAY_VARY
+from zlb.sent.kernel_calls import KernelCalls, Slice, describe_failure, read_result
+from zlb.sent.slice_call import SliceCall, SliceEnd, SliceTerms
+from zlb.sent.slice_machines import SliceMachines, show_peer
 
 NO_INTEGERS = SearchRange("", b"", 0, 0, 0)
 

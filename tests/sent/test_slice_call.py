@@ -2,11 +2,11 @@
 
 from unittest.mock import MagicMock, Mock
 
-from zlb.api.slice_call import SliceCall, SliceTerms
-from zlb.api.slice_machines import SliceMachines
 from zlb.calls.client.lifecycle import CallSpec
 from zlb.calls.client.options import DEFAULT_OPTIONS
 from zlb.core.work import SearchRange
+from zlb.sent.slice_call import SliceCall, SliceTerms
+from zlb.sent.slice_machines import SliceMachines
 
 
 def test_a_batch_has_the_backlog_of_its_search_and_avoids_the_machines_of_both() -> None:

@@ -18,8 +18,8 @@ from zlb.core.work import SearchRange
 from zlb.protocols.calls.call_attempt import Eligibility
 
 if TYPE_CHECKING:
-    from zlb.api.slice_machines import SliceMachines
     from zlb.calls.client.answer_comparison import PeerAnswer
+    from zlb.sent.slice_machines import SliceMachines
 
 QUORUM_NEEDS_IT = "a quorum needs it"
 NONE_MAY_SEARCH = "none that is connected may search their integers"

@@ -5,12 +5,13 @@ from __future__ import annotations
 import logging
 import time
 from contextlib import ExitStack, closing
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from zlb.api.held.keeper import SearchKeeper, describe_grant, explain_holder
-from zlb.api.kernel_calls import SPOT_MISSES_SKIPPING, plan_command_calls, wrap_kernel
-from zlb.calls.client.options import DEFAULT_OPTIONS
+from zlb.calls.client.check_rule import CheckRule
+from zlb.calls.client.options import Options
+from zlb.calls.program.submitter.program_tracker import ProgramTracker
 from zlb.core import endpoints, humanize
 from zlb.core.config import Method
 from zlb.core.errors import ExitCode, ZlbError
@@ -34,6 +35,8 @@ from zlb.search.request import SearchRequest
 from zlb.search.start import prepare_for_trackers
 from zlb.search.tracked_search import TrackedSearch
 from zlb.search.wait_reasons import explain_old_trackers
+from zlb.sent.held.keeper import SearchKeeper, describe_grant, explain_holder
+from zlb.sent.kernel_calls import SPOT_MISSES_SKIPPING, wrap_kernel
 
 START_S = 20.0
 """How long to wait for the keeper to begin. It may have to install a Python first."""
@@ -46,16 +49,23 @@ NEEDS_GRID = (
 log = logging.getLogger("zlb")
 
 
+class HeldCallTerms(NamedTuple):
+    """How the keeper is to send the slices: as the submitter would send a map."""
+
+    program: ProgramTracker
+    options: Options
+    check: CheckRule
+    uses_volunteers: bool
+
+
 class HeldSubmission(TrackedSearch):
     """A search whose `submit` first stores the kernel of `request` on a keeper. Calls do its checks by repetition.
 
     Raise `ValueError` as `open_search` does.
     """
 
-    def __init__(self, request: SearchRequest, uses_volunteers: bool) -> None:
-        options = request.options
-        self._verify = options.verify_text if options.verify in (Method.SPOT, Method.QUORUM) else None
-        self._uses_volunteers = uses_volunteers
+    def __init__(self, request: SearchRequest, terms: HeldCallTerms) -> None:
+        self._terms = terms
         check_hit_limit(request)
         request = request._replace(job=request.job._replace(kernel=name_kernel(request.job.kernel)))
         request = request.with_options(verify=Method.NONE, copies=1, submitted_wall_ns=time.time_ns())
@@ -97,14 +107,12 @@ class HeldSubmission(TrackedSearch):
 
     def _store(self) -> None:
         request = self.request
-        machines, track_program = plan_command_calls(self._target, self._uses_volunteers)
-        options = DEFAULT_OPTIONS.change(verify=self._verify)
-        check = machines.read_check_rule(options)
+        program, options, check, uses_volunteers = self._terms
         if check.share:
             log.warning(SPOT_MISSES_SKIPPING)
         kernel = wrap_kernel(request, check.is_active, lacks_modules=False)
-        stored = MapRequest(MapPlan(), kernel, ((),), options, _refuse_description)
-        rules = RunRules.describe(stored.plan, self._uses_volunteers, check)
+        stored = MapRequest(MapPlan(), kernel, ((),), options._replace(timeout=None), _refuse_description)
+        rules = RunRules.describe(stored.plan, uses_volunteers, check)
         with Submission(
             self._target, None, FUNCTIONS.name, standby=False, search=request.job.id
         ) as submission:
@@ -114,7 +122,7 @@ class HeldSubmission(TrackedSearch):
             ]
             rules = replace(rules, cluster=self.trackers.cluster_id, trackers=tuple(trackers))
             try:
-                submission.submit(stored, track_program(), rules)
+                submission.submit(stored, program, rules)
             except TypeError as error:  # the kernel cannot be pickled
                 raise ZlbError(str(error), ExitCode.USAGE) from None
         self.request = request.with_options(keeper=humanize.clip(submission.keeper.host, NODE_ID_BYTES_MAX))

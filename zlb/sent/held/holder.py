@@ -14,7 +14,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from zlb.api.held.calls import HeldCalls, HitChecker
 from zlb.calls.client.call_queue import CallQueue
 from zlb.calls.client.lifecycle import CallSpec
 from zlb.core.config import WorkerConfig
@@ -36,6 +35,7 @@ from zlb.nodes.search_holder import SearchHolder
 from zlb.protocols.tracker.queries import JobView
 from zlb.search.direct_search import CALL_SLICE_NS
 from zlb.search.local_worker import make_local_worker
+from zlb.sent.held.calls import HeldCalls, HitChecker
 
 STOP_S = 5.0
 """How long a holder may take to save its results and to say goodbye."""

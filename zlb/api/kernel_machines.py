@@ -1,0 +1,72 @@
+"""Gives a search that sends its kernel the machines of a `Grid`, or of a command, which has none."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from zlb.api.grid_queues import GridQueues, plan_tracking
+from zlb.api.machines import GridMachines
+from zlb.calls.client.call_queue import CallQueue
+from zlb.calls.client.options import DEFAULT_OPTIONS, Options
+from zlb.calls.packing.resources import cores_here
+from zlb.calls.program.submitter.environment import NamedVariables
+from zlb.calls.program.submitter.program_tracker import ProgramTracker
+from zlb.core.config import Method
+from zlb.maps.work_kind import FUNCTIONS
+from zlb.membership.grid_target import GridTarget
+from zlb.search.request import SearchRequest
+from zlb.sent.kernel_calls import KernelCalls, open_kernel_calls
+
+if TYPE_CHECKING:
+    from zlb.sent.held.submission import HeldSubmission
+
+
+def open_grid_calls(
+    machines: GridMachines, queue: CallQueue, options: Options, request: SearchRequest
+) -> KernelCalls:
+    """Raise what `open_kernel_calls` does."""
+    lacks_modules = machines.find_target().engine is not None and queue.program.project is None
+    return open_kernel_calls(queue, options, machines.read_check_rule(options), request, lacks_modules)
+
+
+def open_command_calls(
+    target: GridTarget, verify: str | None, uses_volunteers: bool, request: SearchRequest
+) -> KernelCalls:
+    """Return the calls of a command's search. They end with the search."""
+    machines, track_program = _plan_command_calls(target, uses_volunteers)
+    queues = GridQueues(machines, None, track_program)
+    try:
+        return open_grid_calls(machines, queues.open_calls(), DEFAULT_OPTIONS.change(verify=verify), request)
+    finally:
+        queues.shut_down(wait=False, cancel_waiting=False, cancel_running=False)
+
+
+def open_grid_submission(
+    machines: GridMachines, program: ProgramTracker, options: Options, request: SearchRequest
+) -> HeldSubmission:
+    """Raise `ValueError`."""
+    from zlb.sent.held.submission import HeldCallTerms, HeldSubmission
+
+    if options.verify == Method.SHARES:
+        raise ValueError("the keeper of a detached kernel checks no samples: use verify='quorum:2'")
+    terms = HeldCallTerms(program, options, machines.read_check_rule(options), machines.uses_volunteers)
+    return HeldSubmission(request, terms)
+
+
+def open_command_submission(
+    request: SearchRequest, verify: str | None, uses_volunteers: bool
+) -> HeldSubmission:
+    machines, track_program = _plan_command_calls(request.target, uses_volunteers)
+    return open_grid_submission(machines, track_program(), DEFAULT_OPTIONS.change(verify=verify), request)
+
+
+def _plan_command_calls(
+    target: GridTarget, uses_volunteers: bool
+) -> tuple[GridMachines, Callable[[], ProgramTracker]]:
+    """Return the machines of a command's search, and what makes the tracker of its program."""
+    machines = GridMachines(FUNCTIONS, target.endpoints, target.state_dir, None, uses_volunteers)
+    machines.target = target._replace(slots=target.slots or cores_here())
+    variables = NamedVariables(None, has_volunteers=uses_volunteers)
+    machines.list_withheld = variables.list_withheld
+    return machines, plan_tracking(None, (), None, None, None, variables)
