@@ -35,12 +35,20 @@ from tests.modes.gateways.setups import GatewaySetup, draw_setup, play_setup
 from tests.modes.generator import draw_scenario
 from tests.modes.installation import CHECKOUT, Unavailable
 from tests.modes.isolation import open_lab
+from tests.modes.kernels.broken_searcher import BrokenSearcher
 from tests.modes.kernels.detached_searcher import DetachedSearcher
 from tests.modes.kernels.detached_searches import (
     DETACHED,
     DETACHED_PERIOD,
     DetachedSearch,
     draw_detached_search,
+)
+from tests.modes.kernels.failure_table import (
+    BROKEN,
+    BROKEN_PERIOD,
+    BROKEN_SEED,
+    BrokenSearch,
+    draw_broken_search,
 )
 from tests.modes.kernels.runs import KernelRun, open_kernel_player
 from tests.modes.kernels.whole_searcher import WholeSearcher
@@ -234,12 +242,17 @@ def list_file_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str,
 
 
 def list_kernel_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[str, Check]]:
-    def parse(text: str) -> KernelRun | WholeSearch | DetachedSearch:
+    def parse(text: str) -> KernelRun | WholeSearch | DetachedSearch | BrokenSearch:
+        if BROKEN in text:
+            return BrokenSearch.from_json(text)
         if DETACHED in text:
             return DetachedSearch.from_json(text)
         return (WholeSearch if WHOLE in text else KernelRun).from_json(text)
 
-    def draw_search(seed: int) -> WholeSearch | DetachedSearch:
+    def draw_search(seed: int) -> WholeSearch | DetachedSearch | BrokenSearch:
+        is_its_turn = seed % BROKEN_PERIOD == BROKEN_SEED and DETACHED not in options.having
+        if BROKEN in options.having or is_its_turn:
+            return draw_broken_search(seed, options.without)
         is_detached = DETACHED in options.having or seed % DETACHED_PERIOD == 1
         return (draw_detached_search if is_detached else draw_whole_search)(seed, options.without)
 
@@ -250,9 +263,11 @@ def list_kernel_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[st
     with open_kernel_player(options.checkout.resolve(), lab.root / "kernels", options.patience) as play:
         yield from list_trials(options, select(KernelRun), play)
     if not options.replay:
-        period = 1 if {WHOLE, DETACHED} & set(options.having) else WHOLE_PERIOD
+        period = 1 if {WHOLE, DETACHED, BROKEN} & set(options.having) else WHOLE_PERIOD
         drawn = {f"seed {seed}": draw_search(seed) for seed in options.seed if seed % period == period - 1}
-    for kind, searcher in (WholeSearch, WholeSearcher(lab)), (DetachedSearch, DetachedSearcher(lab)):
+    searchers = {WholeSearch: WholeSearcher, DetachedSearch: DetachedSearcher, BrokenSearch: BrokenSearcher}
+    for kind, make_searcher in searchers.items():
+        searcher = make_searcher(lab)
         yield from list_trials(options, select(kind), searcher.try_search)
         searcher.stop()
 

@@ -312,7 +312,7 @@ class Lab:
                 f"      exit code {process.code}, stdout {process.stdout[:2000]!r}\n      stderr {process.stderr!r}"
             )
 
-    def wait_until(self, holds, what: str, pause_s: float = 0.02) -> None:
+    def wait_until(self, holds, what: str, pause_s: float = 0.02, patience_s: float = 0) -> None:
         def supervise_and_ask():
             for peer in self.peers:
                 if peer.is_supervised and not peer.is_running():
@@ -320,7 +320,7 @@ class Lab:
                     peer.start()
             return holds()
 
-        wait_until(supervise_and_ask, what, self.patience_s, pause_s)
+        wait_until(supervise_and_ask, what, patience_s or self.patience_s, pause_s)
 
     def list_job_processes(self, spared: Sequence[Process] = ()) -> list[str]:
         """Describe all processes on all machines, except the servers and those given."""

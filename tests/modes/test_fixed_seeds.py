@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from tests.modes.kernels.failure_table import CELLS, TABLE
 from tests.modes.volunteer_runs import RARE_SPOT
 
 pytestmark = [
@@ -15,6 +16,13 @@ pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="not applicable: needs Linux"),
 ]
 
+BROKEN_PARTS = {
+    f"broken {part}": (
+        "kernels --having=broken",
+        *(seed for seed, cell in enumerate(CELLS) if cell[0] == part),
+    )
+    for part in TABLE
+}
 SEEDS = {
     "no grid": ("scenarios", 176, 391),
     "own peer": ("scenarios", 58, 138),
@@ -30,6 +38,7 @@ SEEDS = {
     "more volunteers": ("volunteers", 0, 1, 2, 3, 4, 5, 13, 24, 29, 59),
     "Dask": ("engines", 1, 3, 7, 9, 10, 15, 16, 18, 34, 56, 101, 103),
     "tasks": ("tasks", *range(16)),
+    **BROKEN_PARTS,
     "Ray": ("engines --mode ray", 1, 2, 3, 4, 10),
     "files": ("files", 0, 1, 3, 5, 6, 17),
     "more files": ("files", *range(20, 80)),
@@ -53,6 +62,7 @@ NIGHTLY = {
     "more files",
     "more whole searches",
     "detached searches",
+    *BROKEN_PARTS,
     "spares",
 }
 """`tests/jobs`, `tests/compat`, `tests/calls` and `tests/cli/test_hash_on.py` try their subjects for every commit."""

@@ -142,6 +142,9 @@ class DetachedSearcher:
         if any(not (search.lie and peer.startswith(LIAR)) for peer in accused):
             yield Difference("accused machines", LIAR if search.lie else "", accused, said=said)
         credit = {row["peer"]: int(row["integers"]) for event in events for row in event.get("credit", ())}
+        unrepeated = sum(int(event.get("unrepeated", 0)) for event in events)
+        if unrepeated != (0 if search.is_verified else credit.get("others", 0)):
+            yield Difference("unrepeated integers", credit, unrepeated, said=said)
         is_whole = search.until == "all" and not (search.is_cancelled or expected.failing)
         if is_whole and sum(credit.values()) != search.size:
             yield Difference("the sum of the credit", search.size, credit, said=said)

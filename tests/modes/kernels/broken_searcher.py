@@ -1,0 +1,169 @@
+"""A user whose detached search meets the failures of `failure_table.py`, and who does only what zlb prints."""
+
+import json
+import re
+import time
+from collections.abc import Iterator
+
+from tests.modes.kernels.breakable_grid import BreakableGrid
+from tests.modes.kernels.failure_table import ITSELF, NO_TRACKER, STRIKE_S, BrokenSearch, find_reason
+from tests.modes.machines import Lab
+from tests.modes.outcomes import Difference
+from tests.modes.processes import Process, Stuck
+from tests.modes.trial import Verdict
+
+LOOK_S = 2
+PATIENCE_S = 25
+"""The user follows a printed command once the search has not moved for this long. Restarts take less."""
+SOUND_S = 20
+"""A search that moves so long after a failure has got over it."""
+REPEATED_SHARE_MAX = 0.1
+
+
+class BrokenSearcher:
+    """Plays searches on one grid, which is started again only after a difference, or for other volunteers."""
+
+    def __init__(self, lab: Lab) -> None:
+        self.lab = lab
+        self._grid: BreakableGrid | None = None
+        self._search: BrokenSearch | None = None
+        self._job = ""
+        """The part of the search that was submitted last."""
+        self._hits: set[tuple[int, str]] = set()
+        self._tested: dict[str, int] = {}
+        """By job, as last seen."""
+        self._backup = ""
+        self._followed: list[str] = []
+        """The statuses whose command the user has run since the latest failure."""
+
+    def try_search(self, search: BrokenSearch) -> Verdict:
+        differences: list[Difference] = []
+        remark = ""
+        try:
+            self._begin(search)
+            for number, (part, fate) in enumerate(search.cells, 1):
+                remark = f"{part}, {fate}"
+                differences += self._play_cell(part, fate, is_last=number == search.strikes)
+                remark += ": after a command" if self._followed else ": by itself"
+                self.lab.note(f"# {remark}")
+            differences += self._judge(search)
+        except Stuck as error:
+            differences.append(Difference(f"progress ({remark})", "an end", str(error), said=str(error)))
+        if search.strikes > 1:
+            remark = f"{search.strikes} failures: {sum(self._tested.values())} of {search.size} tested"
+        verdict = Verdict(differences, script=self.lab.make_script(), remark=remark)
+        if differences:
+            self.stop()
+        return verdict
+
+    def stop(self) -> None:
+        if self._grid:
+            self._grid.stop()
+        self._grid = None
+
+    def _run(self, *words: str) -> Process:
+        """The kernel's file is in version control, so a new laptop has it too."""
+        puzzle = self._grid.machines["laptop"].home / "puzzle.py"
+        if not puzzle.exists():
+            self.lab.write(puzzle, self._search.source)
+        return self._grid.run("laptop", list(words))
+
+    def _begin(self, search: BrokenSearch) -> None:
+        if self._grid and len(self._grid.volunteers) != search.volunteers:
+            self.stop()
+        if self._grid is None:
+            self._grid = BreakableGrid(self.lab, search.volunteers)
+            self._grid.create()
+        self._search, self._hits, self._tested, self._job = search, set(), {}, ""
+        self.lab.remove(self._grid.machines["laptop"].home / "puzzle.py")
+        self._submit(*search.make_command())
+        self.lab.wait_until(lambda: self._read_status().get("done", "0") != "0", "progress", pause_s=0.5)
+
+    def _submit(self, *words: str) -> None:
+        """Run a command that may start another job. The hits of the earlier one are read first."""
+        if self._job:
+            self._read_hits(self._run("zlb", "result", self._job, "--json").stdout)
+        ended = self._run(*words)
+        if ended.code:
+            raise Stuck(f"{words[-1]:.300} has ended with {ended.code}: {ended.stderr}")
+        if started := re.match(r"j-\w+$", ended.stdout, re.MULTILINE):
+            self._job = started[0]
+
+    def _read_hits(self, text: str) -> None:
+        events = map(json.loads, text.splitlines())
+        self._hits |= {(int(event["n"]), event["digest"]) for event in events if event["event"] == "hit"}
+
+    def _read_status(self) -> dict:
+        with self.lab.unrecorded():
+            status = self._run("zlb", "status", self._job, "--json")
+        fields = json.loads(status.stdout) if status.code == 0 else {}
+        if fields:
+            self._tested[self._job] = int(fields["done"]) + int(fields["recomputed"])
+        return fields
+
+    def _play_cell(self, part: str, fate: str, is_last: bool) -> Iterator[Difference]:
+        job = self._job
+        self._backup = self._run("sh", "-c", f"zlb status {job} --json; zlb result {job} --json").stdout
+        self._followed = []
+        next_strike_at = time.monotonic() + STRIKE_S
+        with self._grid.strike(part, fate, job):
+            self._follow(None if is_last else SOUND_S)
+        if not is_last:
+            self._follow(max(2 * LOOK_S, next_strike_at - time.monotonic()))
+        reason = find_reason(part, fate)
+        if self._followed and (reason == ITSELF or reason not in self._followed[0]):
+            wanted = reason or "no command"
+            yield Difference(f"the reason ({part}, {fate})", wanted, self._followed, said=self._followed[0])
+
+    def _follow(self, moving_s: float | None) -> None:
+        """Return when the search is complete, or else has moved after that time."""
+        began_at = moved_at = time.monotonic()
+        done = None
+        while (status := self._read_status()).get("status") != "complete":
+            now = time.monotonic()
+            if status and status["done"] != done:
+                if done is not None and moving_s is not None and now - began_at > moving_s:
+                    return
+                done, moved_at = status["done"], now
+            elif now - moved_at > PATIENCE_S and self._obey_status(now - moved_at):
+                began_at = moved_at = time.monotonic()
+                done = None
+            time.sleep(LOOK_S)
+
+    def _obey_status(self, waited_s: float) -> bool:
+        """Return False if it asks for nothing."""
+        status = self._run("zlb", "status", self._job)
+        said = status.stdout + status.stderr
+        if len(self._followed) >= 2:
+            raise Stuck(f"the printed commands do not help: {[*self._followed, said]}")
+        if line := re.search(r"^to continue: (.+)", said, re.MULTILINE):
+            self._submit("sh", "-c", line[1])
+        elif NO_TRACKER in said and "start it again" in said and self._is_tracker_broken():
+            self._grid.make_room("tracker")
+            self._grid.restart("tracker")
+        elif "backup" in said:
+            self._read_hits(self._backup)
+            self._submit("sh", "-c", json.loads(self._backup.splitlines()[0])["continue"])
+        elif waited_s > self.lab.patience_s:
+            raise Stuck(f"the search has not moved for {waited_s:.0f} s, and no command is printed: {said}")
+        else:
+            return False
+        self._followed.append(said)
+        return True
+
+    def _is_tracker_broken(self) -> bool:
+        """Return whether the machine that the status names still has the search's tracker."""
+        server = self._grid.servers["tracker"]
+        return not server.is_running() or server.list_own_processes()[-1].status() == "stopped"
+
+    def _judge(self, search: BrokenSearch) -> Iterator[Difference]:
+        ended = self._run("zlb", "result", self._job, "--json")
+        self._read_hits(ended.stdout)
+        if ended.code or self._hits != set(search.expected.hits.items()):
+            wrong = sorted(self._hits ^ set(search.expected.hits.items()))
+            yield Difference("wrong and missing hits", [], wrong, said=ended.stderr)
+        if '"accused"' in ended.stdout:
+            yield Difference("accused machines", "", ended.stdout[:2000], said=ended.stderr)
+        repeated = sum(self._tested.values()) - search.size
+        if search.strikes > 1 and repeated > REPEATED_SHARE_MAX * search.size:
+            yield Difference("integers searched twice", REPEATED_SHARE_MAX * search.size, repeated)
