@@ -11,8 +11,8 @@ from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.core.work import Searched, SearchRange, WorkFailed, make_hits
 from zlb.sent.held.calls import HeldCalls
 from zlb.sent.kernel_calls import Slice
-from zlb.sent.slice_call import SliceEnd
-from zlb.sent.slice_machines import SliceMachines
+from zlb.sent.slice_call import SliceEnd, WorkerKilled
+from zlb.sent.slice_machines import SliceMachines, is_overdue
 
 WORK = SearchRange("sent:puzzle", b"", 0, 20, 100)
 CLAIMED = [(3, b"a"), (7, b"b"), (13, b"c"), (17, b"d")]
@@ -23,7 +23,7 @@ SEARCHED = Searched(20, tuple(make_hits(CLAIMED)), 1)
 def confirm():
     """Yield a function that returns the calls after the keeper's worker has answered for `SEARCHED`."""
     answers = []
-    checker = SimpleNamespace(start=lambda work, claimed, on_end: answers.append(on_end))
+    checker = SimpleNamespace(last_kill="", start=lambda work, claimed, on_end: answers.append(on_end))
     with closing(HeldCalls(MagicMock(), MagicMock(), MagicMock(total=20), checker, ())) as calls:
 
         def answer(result):
@@ -76,3 +76,47 @@ def test_the_peers_of_a_quorum_share_its_credit():
     for voters in ["ab", "ac"] * 100:
         credit[machines.choose_credited(list(voters), 10)] += 10
     assert credit == pytest.approx({"a": 1000, "b": 500, "c": 500}, abs=10)
+
+
+def test_a_killed_worker_is_no_failure_of_the_kernel_and_its_machine_only_rests(monkeypatch):
+    make_call = MagicMock(side_effect=lambda *_: MagicMock())
+    monkeypatch.setattr("zlb.sent.kernel_calls.SliceCall", make_call)
+    queue = MagicMock()
+    queue.find_referee().is_volunteer = "volunteer".__eq__
+    with closing(HeldCalls(queue, MagicMock(), MagicMock(total=20), None, ())) as calls:
+        calls.run(1, WORK)
+        (first,) = calls._slices
+        make_call.call_args.args[-1](SliceEnd(first, WorkerKilled("by SIGKILL"), "trusted"))
+        assert calls.take() is None
+    *_, terms, machines, _ = make_call.call_args.args
+    assert (terms.is_patient, terms.avoided, machines.resting) == (True, set(), {"trusted"})
+
+
+def test_the_pauses_of_a_machine_double_until_it_returns_a_slice(monkeypatch):
+    clock = SimpleNamespace(now=0, monotonic=lambda: clock.now)
+    monkeypatch.setattr("zlb.sent.slice_machines.time", clock)
+    machines = SliceMachines()
+
+    def measure_pause():
+        began_at = clock.now
+        machines.rest("a")
+        machines.rest("a")  # its other slot
+        while not machines.wake():
+            assert machines.resting == {"a"}
+            clock.now += 1
+        assert not machines.resting
+        return clock.now - began_at
+
+    assert [measure_pause() for _ in range(12)] == [1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 600, 600]
+    machines.note_started("a")
+    assert measure_pause() == 1
+
+
+@pytest.mark.parametrize(
+    ("taken_s", "latest_s", "is_late"), [(19, 0, False), (21, 1, True), (21, 3, False), (31, 3, True)]
+)
+def test_a_slice_is_overdue_only_if_it_also_takes_far_longer_than_the_latest(
+    taken_s, latest_s, is_late, monkeypatch
+):
+    monkeypatch.setattr("zlb.sent.slice_machines.time", SimpleNamespace(monotonic=lambda: taken_s))
+    assert is_overdue(0, latest_s * 10**9) == is_late

@@ -18,3 +18,16 @@ def test_a_batch_has_the_backlog_of_its_search_and_avoids_the_machines_of_both()
     queue = MagicMock()
     batch = SliceCall(queue, spec, SearchRange("mine", b"", 0, 10, 1), terms, machines, Mock()).take()
     assert (batch.backlog, batch.eligibility.avoided) == (500, {"cheat", "failed"})
+
+
+def test_time_in_a_queue_or_on_another_peer_does_not_count_against_a_peer(monkeypatch) -> None:
+    clock = Mock()
+    monkeypatch.setattr("zlb.sent.slice_call.time", clock)
+    spec = CallSpec("mine", Mock(), Mock(), DEFAULT_OPTIONS, None)
+    terms = SliceTerms(0, 0, frozenset(), follows_failure=False)
+    call = SliceCall(MagicMock(), spec, SearchRange("mine", b"", 0, 10, 1), terms, SliceMachines(), Mock())
+    batch = call.take()
+    starts = []
+    for clock.monotonic.return_value, batch.where in enumerate(["", "", "a", "a", "b"]):
+        starts.append(call.find_start())
+    assert starts[2:] == [2, 2, 4]

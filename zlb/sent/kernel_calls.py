@@ -13,8 +13,10 @@ No single machine can end or hold up the search, so a slice may need several cal
 
 * If it fails on a peer, another gets it. Success there shows that the first machine is at fault, which then gets no
   more of the search. A slice fails only if no machine is left for it.
-* If its peer is slow to start, a *backup* runs on another machine, and the first result counts. The late call goes on,
-  or its machine would never start. An endless integer looks the same, so a backup is cancelled if it takes long too.
+* If it is overdue, or its peer is slow to start, a *backup* runs on another machine, and the first result counts. An
+  endless integer looks the same, so a backup is cancelled if it takes long too.
+* If the backup wins, the late call is interrupted, which replaces a hung worker. Only a machine's first call goes on,
+  or that machine would never start.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ from zlb.kernels.function_kernel import FunctionKernel
 from zlb.search.kernel_runs import KernelRuns
 from zlb.search.request import SearchRequest
 from zlb.sent.slice_call import NoMachineLeft, SliceCall, SliceEnd, SliceTerms
-from zlb.sent.slice_machines import SliceMachines, show_peer
+from zlb.sent.slice_machines import SliceMachines, is_overdue, show_peer
 
 BACKUP_S_FIRST = 5.0
 """How long a slice's first backup may take. The pause after it is as long, and both double each time."""
@@ -94,7 +96,7 @@ class KernelCalls(KernelRuns):
         """Any thread appends to it. All other state belongs to the search's thread."""
         self._machines = SliceMachines()
         self._slow_machines: frozenset[str] = frozenset()
-        """Those that were slow to start at the latest `JobProgress`."""
+        """Those with a late call at the latest `JobProgress`."""
         self._expected_ns = 0
         """How long the latest slice took."""
         self._left = tally.total or 0
@@ -171,7 +173,10 @@ class KernelCalls(KernelRuns):
         return False
 
     def _is_slow(self, call: SliceCall) -> bool:
-        return self._machines.is_slow_to_start(call.peer, call.taken_at)
+        peer, began_at = call.peer, call.find_start()
+        if not peer:
+            return False
+        return is_overdue(began_at, self._expected_ns) or self._machines.is_slow_to_start(peer, began_at)
 
     def _relieve_slow_machines(self) -> None:
         """Start and cancel backups. When the first call is late, take back those that may be queued behind it."""
@@ -207,7 +212,7 @@ class KernelCalls(KernelRuns):
         is_peers_failure = self._has_peers and bool(end.where) and not is_cancelled
         reason = describe_failure(end.result, owner.work)
         if is_peers_failure:
-            owner.failures[end.where] = reason
+            self._note_failure(owner, end, reason)
         if owner.is_answered or owner.calls:  # another call decides
             return
         if is_cancelled:
@@ -219,16 +224,21 @@ class KernelCalls(KernelRuns):
         else:
             self._answer(owner, _combine_failures({end.where: reason}))
 
+    def _note_failure(self, owner: Slice, end: SliceEnd, reason: str) -> None:
+        owner.failures[end.where] = reason
+
     def _accept(self, owner: Slice, end: SliceEnd, found: SliceResult) -> None:
         if owner.is_answered:
             return
         stopped_at, hits, samples, warnings = found
         self._machines.blame(owner.failures)
         for call in owner.calls:
-            if self._is_slow(call):
-                self._machines.name_slow(call.peer)
-            else:
+            if not self._is_slow(call):
                 call.cancel(running=False)
+                continue
+            self._machines.name_slow(call.peer)
+            if self._machines.has_started(call.peer):
+                call.cancel(running=True)
         self._expected_ns = end.busy_ns
         integers = stopped_at - owner.work.start
         peer = self._choose_author(end, integers)

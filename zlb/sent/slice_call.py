@@ -13,9 +13,10 @@ from zlb.calls.client.call_queue import CallQueue
 from zlb.calls.client.lifecycle import Call, CallSpec, may_prefetch
 from zlb.calls.packing.call_batch import NONE_ELIGIBLE, Batch, BatchEnd, Returned
 from zlb.calls.packing.pickled_calls import pack_calls, unpack_results
-from zlb.core.grid_errors import JobFailed
+from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.core.work import SearchRange
 from zlb.protocols.calls.call_attempt import Eligibility
+from zlb.wire.call_batches import PEER_LEFT, Died
 
 if TYPE_CHECKING:
     from zlb.calls.client.answer_comparison import PeerAnswer
@@ -23,10 +24,16 @@ if TYPE_CHECKING:
 
 QUORUM_NEEDS_IT = "a quorum needs it"
 NONE_MAY_SEARCH = "none that is connected may search their integers"
+KILLED_BY = "SIGKILL", "SIGTERM", PEER_LEFT
+"""How `Died.how` begins if the kernel has not ended its process itself."""
 
 
 class NoMachineLeft(JobFailed):
     """The error of a call that all present machines are excluded from."""
+
+
+class WorkerKilled(WorkerLost):
+    """The error of a call whose process was ended from outside, as for want of memory, or whose machine has left."""
 
 
 class SliceTerms(NamedTuple):
@@ -75,8 +82,9 @@ class SliceCall(Call):
             row += (terms.claimed,)
         super().__init__(queue, spec, *pack_calls([row], {}, spec.name))
         self.options = spec.options
-        self.taken_at = time.monotonic()
-        """When its present attempt began; before that, when it was made."""
+        self._seen: tuple[Batch | None, str] = None, ""
+        self._seen_at = 0.0
+        """Its attempt and its peer at the latest `find_start`, and since when they have been the same."""
         self._work = work
         self._terms = terms
         self._machines = machines
@@ -89,6 +97,20 @@ class SliceCall(Call):
         """Where it is running; empty if it is not known to have started."""
         batch = self._batch
         return batch.where if batch is not None else ""
+
+    def find_start(self) -> float:
+        """Return since when it has been seen on its present peer. Time in a queue must not count against that peer."""
+        present = self._batch, self.peer
+        if present != self._seen:
+            self._seen, self._seen_at = present, time.monotonic()
+        return self._seen_at
+
+    def is_waiting_without(self, machines: frozenset[str]) -> bool:
+        """Return whether it waits for a peer, and excludes one of these machines."""
+        batch = self._batch
+        if batch is None or batch.where or batch.eligibility is None:
+            return False
+        return not machines.isdisjoint(batch.eligibility.avoided)
 
     @property
     def votes(self) -> int:
@@ -104,12 +126,11 @@ class SliceCall(Call):
         return 0 < self._terms.expected_ns <= ahead_ns and not self.history and may_prefetch(self.options)
 
     def take(self) -> Batch | None:
-        self.taken_at = time.monotonic()
         batch = self.make_batch(self._terms.expected_ns)
         if batch is None:
             return None
         batch.backlog = self._terms.backlog
-        avoided = self._terms.avoided | self._machines.avoided
+        avoided = self._terms.avoided | self._machines.avoided | self._machines.resting
         if avoided or batch.eligibility or self._terms.is_patient:
             given = batch.eligibility or Eligibility(frozenset())
             batch.eligibility = given._replace(
@@ -140,6 +161,12 @@ class SliceCall(Call):
 
     def _describe(self) -> str:
         return f"the search of {self._work.start} to {self._work.stop - 1} with {self._spec.name}"
+
+    def _explain(self, batch: Batch, end: BatchEnd) -> BaseException:
+        error = super()._explain(batch, end)
+        if isinstance(error, WorkerLost) and isinstance(end, Died) and end.how.startswith(KILLED_BY):
+            return WorkerKilled(str(error))
+        return error
 
     def _explain_last(self, batch: Batch, end: BatchEnd) -> BaseException:
         if end == NONE_ELIGIBLE and not self.votes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError, Future
 from functools import partial
@@ -10,30 +11,51 @@ from zlb.calls.client.call_queue import CallQueue
 from zlb.calls.client.lifecycle import CallSpec
 from zlb.calls.client.tally import CallTally
 from zlb.core.errors import CheckFailed
-from zlb.core.events import Event, WorkerAccused
+from zlb.core.events import Event, JobProgress, WorkerAccused
 from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.core.ids import RunId
+from zlb.core.timers import Backoff
 from zlb.core.work import Oracle, Outcome, Searched, SearchRange, WorkFailed
 from zlb.protocols.tracker.commands import Accusation
 from zlb.search.direct_search import MAY_VARY
 from zlb.sent.kernel_calls import KernelCalls, Slice, describe_failure, read_result
-from zlb.sent.slice_call import SliceCall, SliceEnd, SliceTerms
-from zlb.sent.slice_machines import SliceMachines, show_peer
+from zlb.sent.slice_call import SliceCall, SliceEnd, SliceTerms, WorkerKilled
+from zlb.sent.slice_machines import REST_S_FIRST, REST_S_MAX, SliceMachines, is_overdue, show_peer
 
 NO_INTEGERS = SearchRange("", b"", 0, 0, 0)
 
 
 class HitChecker:
-    """A queue of calls that test single integers in plain Python, in a worker process of this machine."""
+    """A queue of calls that test single integers in plain Python, in a worker process of this machine.
+
+    A call whose workers are killed starts again, after a pause that doubles. `on_end` is called in any thread.
+    """
 
     def __init__(self, queue: CallQueue, spec: CallSpec) -> None:
         self.queue = queue
+        self.last_kill = ""
+        """Why it pauses; empty once a call has ended otherwise."""
         self._spec = spec
         queue.count_slots()  # which starts the runner
 
     def start(self, work: SearchRange, claimed: tuple[int, ...], on_end: Callable[[SliceEnd], None]) -> None:
         terms = SliceTerms(0, 0, frozenset(), follows_failure=False, claimed=claimed)
-        SliceCall(self.queue, self._spec, work, terms, SliceMachines(), on_end).start()
+        pauses = Backoff(REST_S_FIRST, REST_S_MAX)
+
+        def attempt() -> None:
+            SliceCall(self.queue, self._spec, work, terms, SliceMachines(), conclude).start()
+
+        def conclude(end: SliceEnd) -> None:
+            if not isinstance(end.result, WorkerKilled):
+                self.last_kill = ""
+                on_end(end)
+                return
+            self.last_kill = describe_failure(end.result, work)
+            timer = threading.Timer(pauses.take(), attempt)
+            timer.daemon = True
+            timer.start()
+
+        attempt()
 
     def load(self) -> None:
         """Raise `JobFailed` if the kernel cannot run here. Otherwise only its first hit would show that."""
@@ -47,8 +69,9 @@ class HitChecker:
 class HeldCalls(KernelCalls):
     """Like `KernelCalls`, for a search that nobody is present to start again.
 
-    A slice fails the search only if the kernel has failed on a trusted machine too. Until then it waits for one. Any
-    other failure is the keeper's: `take` raises it as `JobFailed`, and the search stays open.
+    A slice fails the search only if the kernel has failed on a trusted machine too. Until then it waits for one. A
+    killed worker is no such failure: its machine rests, and then gets slices again. Any other failure is the keeper's:
+    `take` raises it as `JobFailed`, and the search stays open.
 
     The coordinator has no kernel. So a result waits for `checker`, and the `oracle` only remembers the false hits.
     """
@@ -76,17 +99,31 @@ class HeldCalls(KernelCalls):
         self._failed_when_trusted: set[RunId] = set()
         self._may_vary = False
         """Whether a trusted machine has reported a false hit. Others may well do the same."""
+        self._last_kill = ""
+        self._overdue_peer = ""
+        """These two are for `explain_wait`."""
 
     def explain_wait(self) -> str:
         """Return why no slice ends, if that is known. For any thread."""
+        retry = f"zlb retry {self._tally.search}"
+        if self._checker.last_kill:
+            return (
+                f"its keeper's worker was killed, and starts again after a pause: {self._checker.last_kill}"
+            )
         for work in self._unconfirmed.copy().values():
-            return f"its keeper is confirming hits from {work.start} to {work.stop - 1} in plain Python"
+            span = f"{work.start} to {work.stop - 1}"
+            return f"its keeper is confirming hits from {span} in plain Python. If that hangs: {retry}"
+        if self._machines.resting:
+            return f"a peer's workers were killed, and it gets slices again after a pause: {self._last_kill}"
+        if self._overdue_peer:
+            late = f"{show_peer(self._overdue_peer)} has not returned a slice in time"
+            return f"{late}, and no other peer has repeated it. If it hangs: {retry}"
         reason = self._queue.explain_wait()
         if not reason:
             return ""
         for owner in self._slices.copy().values():
             for peer, failure in owner.failures.copy().items():
-                remedy = f"zlb retry {self._tally.search} uses it again"
+                remedy = f"{retry} uses it again"
                 return f"calls are waiting for {reason}. One has failed on {show_peer(peer)} ({remedy}): {failure}"
         return f"calls are waiting for {reason}. Start another peer"
 
@@ -94,6 +131,18 @@ class HeldCalls(KernelCalls):
         if isinstance(event, WorkerAccused) and not self.referee.is_volunteer(event.node):
             self._may_vary = True
         super().on_event(event)
+        if isinstance(event, JobProgress):
+            self._use_rested_machines()
+            running = (call for call, owner in self._slices.items() if call.peer and not owner.is_answered)
+            late = (call.peer for call in running if is_overdue(call.find_start(), self._expected_ns))
+            self._overdue_peer = next(late, "")
+
+    def _use_rested_machines(self) -> None:
+        """A call keeps the terms with which it was queued. The worker starts the integers of a cancelled one again."""
+        rested = self._machines.wake()
+        for call in list(self._slices):
+            if call.is_waiting_without(rested):
+                call.cancel(running=False)
 
     def take(self) -> tuple[RunId, Outcome] | None:
         if self._failure is not None:
@@ -108,10 +157,18 @@ class HeldCalls(KernelCalls):
         is_uncheckable = (
             check is not None and not check.is_deterministic and isinstance(end.result, JobFailed)
         )
-        is_kernels_fault = is_uncheckable or isinstance(end.result, str | WorkerLost)
+        has_crashed = isinstance(end.result, WorkerLost) and not isinstance(end.result, WorkerKilled)
+        is_kernels_fault = is_uncheckable or has_crashed or isinstance(end.result, str)
         if is_kernels_fault and end.where and not self.referee.is_volunteer(end.where):
             self._failed_when_trusted.add(self._slices[end.call].run_id)
         super()._handle_end(end)
+
+    def _note_failure(self, owner: Slice, end: SliceEnd, reason: str) -> None:
+        if not isinstance(end.result, WorkerKilled):
+            super()._note_failure(owner, end, reason)
+            return
+        self._last_kill = reason
+        self._machines.rest(end.where)
 
     def _answer(self, owner: Slice, outcome: Outcome) -> None:
         if isinstance(outcome, WorkFailed) and self._is_patient(owner):
