@@ -52,6 +52,27 @@ class SentKernel:
 
             self._sources = collect_sources(kernel.function)
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """A worker runs its own release's version of this class. Only `restore` is ours, as it travels by value."""
+
+        def restore(sent: Any, state: dict[str, Any]) -> None:
+            vars(sent).update(state)
+            if hasattr(sent, "_confirm"):  # 0.13.0 or newer
+                return
+            search = sent._search
+
+            def search_without_numba(prepared: Any, *arguments: Any) -> Any:
+                found = search(prepared, *arguments)  # it may turn to numba meanwhile
+                if type(getattr(prepared, "_loop", None)).__name__ == "NumbaLoop":
+                    raise RuntimeError(
+                        "zlb 0.12.0 may miss hits of a kernel that needs numba: upgrade zlb there"
+                    )
+                return found
+
+            sent._search = search_without_numba
+
+        return object.__new__, (type(self),), vars(self), None, None, restore
+
     @property
     def users_part(self) -> object:
         """Where `explain_unsendable` looks for what cannot be pickled."""
