@@ -6,6 +6,7 @@ import plistlib
 import shlex
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -35,9 +36,9 @@ is-active | /Query) [ -e ~/loaded ] && echo "state = running" ;;
 esac
 """
 KINDS = {
-    "systemctl": lambda: SystemdUnit(1000),
-    "launchctl": lambda: LaunchAgent(501),
-    "schtasks": lambda: ScheduledTask("S-1"),
+    "systemctl": partial(SystemdUnit, 1000),
+    "launchctl": partial(LaunchAgent, 501),
+    "schtasks": partial(ScheduledTask, "S-1"),
 }
 AWKWARD = 'a <b> & "c" 100% $HOME'
 

@@ -15,12 +15,13 @@ import time
 from pathlib import Path
 
 UNITS = Path.home() / ".config/systemd/user"
-LINGERS = Path("/tmp/lingers")
+RUNTIME = Path(os.environ.get("PRETENDED_RUNTIME", "/tmp"))
+LINGERS = RUNTIME / "lingers"
 
 
 def find_process(unit):
     try:
-        pid = int(Path("/tmp", unit).read_text())
+        pid = int((RUNTIME / unit).read_text())
         return pid if "zombie" not in Path(f"/proc/{pid}/status").read_text() else None
     except OSError:
         return None
@@ -39,19 +40,20 @@ def read_values(unit, key):
 
 
 def start(unit):
-    names = {socket.gethostname(), Path("/srv/machine-id").read_text().strip()}
     conditions = [value.removeprefix("|") for value in read_values(unit, "ConditionHost")]
-    if conditions and names.isdisjoint(conditions):
+    if conditions and {socket.gethostname(), Path("/srv/machine-id").read_text().strip()}.isdisjoint(
+        conditions
+    ):
         return
     command = ["env", "-i", f"HOME={Path.home()}", f"USER={getpass.getuser()}", "PATH=/usr/bin:/bin"]
     command += shlex.split(" ".join(read_values(unit, "Environment")))
     if read_values(unit, "NoNewPrivileges") == ["yes"]:
         command += ["setpriv", "--no-new-privs"]
     command += shlex.split(read_values(unit, "ExecStart")[0].replace("$$", "$"))
-    with open(f"/tmp/{unit}.log", "ab") as log:
+    with open(RUNTIME / f"{unit}.log", "ab") as log:
         streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
         process = subprocess.Popen(command, cwd=Path.home(), umask=0o022, start_new_session=True, **streams)
-    Path("/tmp", unit).write_text(str(process.pid))
+    (RUNTIME / unit).write_text(str(process.pid))
 
 
 def enable(unit):

@@ -66,13 +66,14 @@ class Machines:
             name: RunOpen(bytes(16), key.public, PYTHON, key.sign(b"x")) for name, key in self.keys.items()
         }
         login = SimpleNamespace(install=self._define, kind="", path="", log="", find_warning=str)
+        services = {"peer": login, "tracker": SimpleNamespace(path=folder / "no tracker")}
         monkeypatch.setattr(time, "time", lambda: self.now_s)
         monkeypatch.setattr(member_peer, "time", SimpleNamespace(sleep=self._let_peers_look))
         monkeypatch.setattr(member_peer, "has_running_peer", lambda state_dir: state_dir.name in self.peers)
         # Reading zlb's files for each run is slow, and an edit during a long sweep would make all peers refuse.
         monkeypatch.setattr(function_owners, "explain_replacement", str)
         monkeypatch.setattr(peer, "serve", self._serve)
-        monkeypatch.setattr(service, "find_login_service", lambda: login)
+        monkeypatch.setattr(service, "find_login_service", lambda role="peer": services[role])
         monkeypatch.setattr(run_peer, "open_sandbox", self._open_sandbox)
         monkeypatch.setattr(
             connections, "Bus", lambda me, context, listen, publish, keys, *_: SimpleNamespace(keys=keys)

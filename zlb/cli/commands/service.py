@@ -1,4 +1,4 @@
-"""`zlb service`: runs a peer in the background from each login on.
+"""`zlb service`: runs a peer, and on request a tracker, in the background from each login on.
 
 Without a trust option, `install` keeps the saved ones, and names them. People run it after joining and after each
 upgrade: if that ended `--trust-owner` or `--sandbox`, their peers would stop taking work.
@@ -30,6 +30,7 @@ EPILOG = """\b
 Examples:
   zlb service install --idle-only
   zlb service install --join 'zlb1:…' --max-cpu 50 --nice 19
+  zlb service install --with-tracker
 """
 
 
@@ -44,8 +45,11 @@ def service() -> None:
     params=[param for param in peer.params if param.name != "version"],
     common=("--join", "--tracker", "--idle-only", "--max-cpu"),
 )
+@shared.option(
+    "--with-tracker", is_flag=True, help="Also run this machine's tracker, until zlb service remove."
+)
 @click.pass_context
-def install(ctx: click.Context, /, **given: Any) -> None:
+def install(ctx: click.Context, /, with_tracker: bool, **given: Any) -> None:
     """Start a peer now and at each login. If it fails to start, nothing is changed.
 
     It takes the options of zlb peer; run it again to change them. An invitation is used at once and is not stored.
@@ -88,9 +92,26 @@ def install(ctx: click.Context, /, **given: Any) -> None:
         remedy = "to end them, install with --remember and any trust options that it should keep"
         click.echo(f"it obeys the saved limits {limits}; {remedy}")
     click.echo(f"log: {login.log}")
+    with _open_service("tracker") as tracker:
+        if with_tracker or tracker.path.exists():  # zlb may have moved
+            _install_tracker(tracker, given["state_dir"], is_in_grid=options.grid is not None)
     click.echo(f"to remove it: {suggest('service', 'remove')}")
     if warning := login.find_warning():
         click.echo(f"warning: {warning}", err=True)
+
+
+def _install_tracker(tracker: LoginService, state_dir: Path, is_in_grid: bool) -> None:
+    """It is the one that plain `zlb tracker` runs, with the same data. Only a grid's keys let other machines in."""
+    arguments = ["--state-dir", str(state_dir.absolute())]
+    if is_in_grid:
+        arguments += ["--listen", "tcp://*:7101"]
+    try:
+        tracker.install(arguments)
+    except ZlbError as error:
+        remedy = "The peer is installed. If a tracker is running here, stop it, and repeat this command"
+        raise ZlbError(f"{error}. {remedy}", error.exit_code) from None
+    click.echo(f"installed and started the {tracker.kind} {tracker.path}")
+    click.echo(f"at each login it runs: {suggest('tracker', *arguments)}")
 
 
 def _print_trust(settings: PeerSettings, grid: GridMembership | None, given: Mapping[str, Any]) -> None:
@@ -113,38 +134,47 @@ def _print_trust(settings: PeerSettings, grid: GridMembership | None, given: Map
 @click.pass_context
 def status(ctx: click.Context, as_json: bool) -> None:
     """Show whether the service is installed and running. The exit code is 6 unless it runs."""
-    with _open_service() as login:
-        installed = login.path.exists()
-        running = installed and login.is_running()
+    fields = _describe_service("peer")
+    services = [fields]
+    if (tracker := _describe_service("tracker"))["installed"]:
+        services.append(tracker)
     if as_json:
         click.echo(
             json.dumps(
-                {
-                    "event": "service",
-                    "installed": installed,
-                    "running": running,
-                    "path": str(login.path),
-                    "log": login.log,
-                }
+                {"event": "service", **fields, **({"tracker": tracker} if tracker["installed"] else {})}
             )
         )
-    elif installed:
-        click.echo(f"{'running' if running else 'not running'}: {login.kind} {login.path}\nlog: {login.log}")
-    else:
+    elif not fields["installed"]:
         click.echo(f"not installed; to install it: {suggest('service', 'install')}")
-    ctx.exit(0 if running else ExitCode.FAILED)
+    else:
+        kind = find_login_service().kind
+        for one in services:
+            click.echo(
+                f"{'running' if one['running'] else 'not running'}: {kind} {one['path']}\nlog: {one['log']}"
+            )
+    ctx.exit(0 if all(one["running"] for one in services) else ExitCode.FAILED)
+
+
+def _describe_service(role: str) -> dict[str, object]:
+    with _open_service(role) as login:
+        installed = login.path.exists()
+        running = installed and login.is_running()
+    return {"installed": installed, "running": running, "path": str(login.path), "log": login.log}
 
 
 @service.command("remove")
 def remove() -> None:
-    """Stop the peer and remove the service. Keys and grid membership are kept."""
+    """Stop the peer and any tracker, and remove the service. Keys, grid membership and searches are kept."""
     with _open_service() as login:
         click.echo(f"removed the {login.kind} {login.path}" if login.remove() else "not installed")
+    with _open_service("tracker") as tracker:
+        if tracker.remove():
+            click.echo(f"removed the {tracker.kind} {tracker.path}")
 
 
 @contextmanager
-def _open_service() -> Iterator[LoginService]:
-    login = find_login_service()
+def _open_service(role: str = "peer") -> Iterator[LoginService]:
+    login = find_login_service(role=role)
     try:
         yield login
     except OSError as error:
@@ -157,7 +187,7 @@ def _repeat_options(ctx: click.Context, omitted: Collection[str] = ()) -> list[s
     for param in ctx.command.params:
         assert isinstance(param, click.Option)
         name = param.name or ""
-        if name in omitted:
+        if name in omitted or name == "with_tracker":
             continue
         value = ctx.params.get(name)
         if isinstance(value, Path):

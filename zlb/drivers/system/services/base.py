@@ -18,7 +18,10 @@ from zlb.drivers.system.durable_files import replace_file, sync_folder, sync_tre
 from zlb.drivers.system.shell import join_command
 
 MARKER = "Written by zlb service install, format 1."
-DESCRIPTION = "zlb peer: lends this machine's cores to a compute grid"
+DESCRIPTIONS = {
+    "peer": "zlb peer: lends this machine's cores to a compute grid",
+    "tracker": "zlb tracker: keeps the searches of a compute grid",
+}
 MANAGER_TIMEOUT_S = 120
 """Longer than the 90 s that systemd waits for a unit to stop."""
 START_S, SETTLE_S, POLL_S = 10, 5, 0.1
@@ -38,12 +41,14 @@ class ServiceInstance(NamedTuple):
 
 
 class LoginService(ABC):
-    """A peer's entry in the system's service manager.
+    """A peer's or a tracker's entry in the system's service manager.
 
     Methods raise `ZlbError` if the service manager refuses, and `OSError` if the file cannot be used.
     """
 
     kind: str
+    role: str
+    """The zlb command that it runs. The methods say "peer" for either."""
     path: Path
     """The definition file."""
     log: str
@@ -53,7 +58,7 @@ class LoginService(ABC):
     """Whether the peer starts without a login, after `prepare_unattended` has succeeded."""
 
     def install(self, arguments: Sequence[str], undo: Callable[[], None] = lambda: None) -> None:
-        """Start `zlb peer ARGUMENTS` now and at each login.
+        """Start `zlb ROLE ARGUMENTS` now and at each login.
 
         If the peer fails, call `undo`, and then restore and start the former definition.
         """
@@ -137,7 +142,7 @@ class LoginService(ABC):
                 return
             time.sleep(POLL_S)
         last = "".join(f": {escape_controls(line)}" for line in self._read_log().strip().splitlines()[-1:])
-        raise ZlbError(f"the peer did not come up{last} (log: {self.log})", ExitCode.FAILED)
+        raise ZlbError(f"the {self.role} did not come up{last} (log: {self.log})", ExitCode.FAILED)
 
     def _read_own(self) -> bytes | None:
         if not self.path.exists():

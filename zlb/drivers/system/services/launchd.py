@@ -26,9 +26,10 @@ class LaunchAgent(LoginService):
 
     kind = "launchd agent"
 
-    def __init__(self, uid: int, instance: ServiceInstance | None = None) -> None:
+    def __init__(self, uid: int, instance: ServiceInstance | None = None, role: str = "peer") -> None:
+        self.role = instance.role if instance else role
         self._instance = instance
-        name = f"{instance.role}-{instance.name}" if instance else "peer"
+        name = f"{instance.role}-{instance.name}" if instance else role
         self._label = f"local.zlb.{name}"
         self.path = Path.home() / "Library" / "LaunchAgents" / f"{self._label}.plist"
         self.log = str(Path.home() / "Library" / "Logs" / f"zlb-{name}.log")
@@ -46,7 +47,7 @@ class LaunchAgent(LoginService):
     def _define(self, arguments: Sequence[str]) -> str:
         agent = {
             "Label": self._label,
-            "ProgramArguments": [sys.executable, "-P", "-m", "zlb", "peer", *arguments],
+            "ProgramArguments": [sys.executable, "-P", "-m", "zlb", self.role, *arguments],
             "EnvironmentVariables": {"PATH": read_search_path()},
             "RunAtLoad": True,
             "KeepAlive": {"SuccessfulExit": False},

@@ -14,18 +14,19 @@ from pathlib import Path
 from zlb.drivers.system.directories import state_directory
 from zlb.drivers.system.locks import claim_file, lock_descriptor
 from zlb.drivers.system.raw_files import O_BINARY
-from zlb.drivers.system.services.base import DESCRIPTION, MARKER, LoginService, run_manager
+from zlb.drivers.system.services.base import DESCRIPTIONS, MARKER, LoginService, run_manager
 
 
 class ScheduledTask(LoginService):
     kind = "scheduled task"
     encoding = "utf-16"
 
-    def __init__(self, sid: str) -> None:
+    def __init__(self, sid: str, role: str = "peer") -> None:
+        self.role = role
         self._sid = sid
-        self._name = f"zlb-peer-{sid}"  # all users share one namespace
+        self._name = f"zlb-{role}-{sid}"  # all users share one namespace
         self.path = state_directory() / f"{self._name}.xml"
-        self.log = str(state_directory() / "zlb-peer.log")
+        self.log = str(state_directory() / f"zlb-{role}.log")
 
     def is_running(self) -> bool:
         """Try the peer's lock on its log, because schtasks answers in the user's language."""
@@ -38,7 +39,7 @@ class ScheduledTask(LoginService):
         return f"""\
 <?xml version="1.0" encoding="UTF-16"?>
 <Task version="1.2" xmlns="http://schemas.microsoft.com/windows/2004/02/mit/task">
-  <RegistrationInfo><Description>{DESCRIPTION}. {MARKER}</Description></RegistrationInfo>
+  <RegistrationInfo><Description>{DESCRIPTIONS[self.role]}. {MARKER}</Description></RegistrationInfo>
   <Triggers><LogonTrigger><UserId>{self._sid}</UserId></LogonTrigger></Triggers>
   <Principals>
     <Principal id="Author">
@@ -73,11 +74,12 @@ class ScheduledTask(LoginService):
 
 
 def _run_peer(log: str, *arguments: str) -> None:
+    """Tasks that earlier releases have installed name no role, so the name of the log tells it."""
     descriptor = os.open(log, os.O_RDWR | os.O_CREAT | os.O_APPEND | O_BINARY)
     lock_descriptor(descriptor, wait=True)
     os.ftruncate(descriptor, 0)
     sys.stdout = sys.stderr = os.fdopen(descriptor, "w", buffering=1, encoding="utf-8")
-    sys.argv[1:] = ["peer", *arguments]
+    sys.argv[1:] = ["tracker" if Path(log).name == "zlb-tracker.log" else "peer", *arguments]
     runpy.run_module("zlb", run_name="__main__", alter_sys=True)
 
 

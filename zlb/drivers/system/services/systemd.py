@@ -11,7 +11,7 @@ from pathlib import Path
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import REQUEST_STOP_NS, SECOND
 from zlb.drivers.system.services.base import (
-    DESCRIPTION,
+    DESCRIPTIONS,
     MARKER,
     LoginService,
     ServiceInstance,
@@ -19,13 +19,12 @@ from zlb.drivers.system.services.base import (
     run_manager,
 )
 
-NAME = "zlb-peer.service"
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%"})
 _systemctl = partial(run_manager, "systemctl", "--user")
 
 
 def define_unit(
-    command: str, search_path: str | None, description: str = DESCRIPTION, has_tasks: bool = False
+    command: str, search_path: str | None, description: str = DESCRIPTIONS["peer"], has_tasks: bool = False
 ) -> str:
     """Return the unit with this `ExecStart` and `PATH`. examples/zlb-peer.service is made from it too.
 
@@ -73,10 +72,11 @@ class SystemdUnit(LoginService):
     kind = "systemd user unit"
     starts_at_boot = True
 
-    def __init__(self, uid: int, instance: ServiceInstance | None = None) -> None:
+    def __init__(self, uid: int, instance: ServiceInstance | None = None, role: str = "peer") -> None:
+        self.role = instance.role if instance else role
         self._uid = uid
         self._instance = instance
-        self._name = f"zlb-{instance.role}-{instance.name}.service" if instance else NAME
+        self._name = f"zlb-{instance.role}-{instance.name}.service" if instance else f"zlb-{role}.service"
         self.log = f"journalctl --user -u {self._name}"
         self.path = Path(
             os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "systemd", "user", self._name
@@ -122,8 +122,10 @@ class SystemdUnit(LoginService):
         has_tasks = any(word.partition("=")[0] == "--tasks" for word in arguments)
         instance = self._instance
         if instance is None:
-            command = _join_words(sys.executable, "-P", "-m", "zlb", "peer", *arguments)
-            unit = define_unit(command, read_search_path().translate(_ESCAPES), has_tasks=has_tasks)
+            command = _join_words(sys.executable, "-P", "-m", "zlb", self.role, *arguments)
+            unit = define_unit(
+                command, read_search_path().translate(_ESCAPES), DESCRIPTIONS[self.role], has_tasks
+            )
             return f"# {MARKER}\n{unit}"
         # All hosts that share this home directory read the unit. Of conditions with "|", one must hold.
         condition = f"ConditionHost={socket.gethostname()}"
