@@ -5,7 +5,13 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from zlb.api.catalog.choice import IncompleteList, choose_awaited, choose_default, choose_named
+from zlb.api.catalog.choice import (
+    IncompleteList,
+    choose_awaited,
+    choose_default,
+    choose_named,
+    explain_left_out,
+)
 from zlb.api.catalog.handles import describe_note, describe_run
 from zlb.api.catalog.listing import JobListing, Silence
 from zlb.core.call_progress import CallProgress
@@ -141,3 +147,24 @@ def test_a_name_that_several_jobs_have():
         choose_named(JobListing(ended), "x", "forget")
     with pytest.raises(ZlbError, match="name one of: e a b"):
         choose_named(JobListing([run("e", name="x", is_stale=True), *ended]), "x", "read")
+
+
+@pytest.mark.parametrize(
+    ("status", "unread_in", "directory", "is_awaited", "is_named"),
+    [
+        (Status.COMPLETE, "/here", "/here", True, False),
+        (Status.FAILED, "/there", None, True, False),
+        (Status.COMPLETE, "/there", "/here", False, True),
+        (Status.COMPLETE, "", None, False, False),
+        (Status.CANCELLED, "/here", "/here", False, False),
+    ],
+)
+def test_an_unread_search_is_awaited_beside_a_run_or_named(
+    status, unread_in, directory, is_awaited, is_named
+):
+    listing = JobListing(
+        [search("a", status, unread_in=unread_in), run("b", is_uncollected=True, directory="/x")]
+    )
+    awaited = choose_awaited(listing, directory)
+    assert [entry.job for entry in awaited] == ["a"] * is_awaited + ["b"]
+    assert len(explain_left_out(listing, awaited)) == is_named

@@ -282,8 +282,9 @@ def test_the_summary_tells_what_a_job_came_to(
     hits = 0 if summary.startswith("not") else 2
     detail = "why" if outcome == "failed" else ""
     grid.ending = lambda job: grid.ended(job, outcome, detail)._replace(hits=hits)
-    said = submit("-d", "1", *arguments.split()).stderr
+    said, _, command = submit("-d", "1", *arguments.split()).stderr.partition("to continue: ")
     assert said == f"{grid.job.id}: {summary} (2.56 M/s, 1 peer)\n"
+    assert bool(command) == (outcome == "failed")
 
 
 def test_plain_progress_every_few_seconds(submit: Call, grid: Any) -> None:

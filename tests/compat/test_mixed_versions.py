@@ -15,6 +15,7 @@ from tests.compat.releases import (
     RELEASE_0_3,
     RELEASE_0_4,
     RELEASE_0_12,
+    RELEASE_0_13,
     SECOND,
     THIRD,
     Installation,
@@ -210,3 +211,29 @@ def test_a_program_that_is_too_old_shows_the_refusal(releases, release, version)
     answer = releases.install(release).python("-c", CALL, peer.endpoint)
     assert answer.code == 1
     assert re.search(rf"Refused: p-\S+: this program \(g-\S+\) runs zlb {version}, {REMEDY}", answer.err)
+
+
+@pytest.mark.parametrize("verify", ["quorum:2", pytest.param("none", marks=pytest.mark.nightly)])
+def test_a_peer_of_0_12_searches_no_kernel_that_needs_numba(releases, tmp_path, verify):
+    """Its numba writes each float as the name of its type, so it finds no hit."""
+    client = releases.install(CURRENT)
+    trust = "--functions-from", fingerprint_of(client)
+    peers = [f"--peer={releases.install(RELEASE_0_12, name).serve('peer', *trust).endpoint}" for name in "ab"]
+    source = "import zlb\n@zlb.kernel\ndef roots(n): return str(n**0.5).endswith('.0')\n"
+    (tmp_path / "puzzle.py").write_text(source + "@zlb.kernel\ndef sevens(n): return n % 10 == 7\n")
+    search = "submit", "--all", f"--verify={verify}", *peers
+    assert client.run(*search, f"--algo={tmp_path}/puzzle.py:sevens", "-r:10").integers == [7]
+    refused = client.run(*search, f"--algo={tmp_path}/puzzle.py:roots", "-r:1M", code=6)
+    assert "0.12.0 may miss hits" in refused.err and "banned" not in refused.err
+
+
+def test_a_search_at_a_tracker_of_0_13_continues_with_a_caveat(releases, tmp_path):
+    old, new = (releases.install(release, "desk") for release in (RELEASE_0_13, CURRENT))
+    tracker = f"--tracker={old.serve('tracker').endpoint}"
+    new.serve("peer", tracker)
+    (tmp_path / "puzzle.py").write_text("import time, zlb\n@zlb.kernel\ndef puzzle(n): time.sleep(0.01)\n")
+    job = new.run("submit", f"--algo={tmp_path}/puzzle.py", "-r:1G", "--detach", tracker).out.strip()
+    new.run("cancel", job, tracker)
+    assert re.search(
+        "add the --volunteers.*\nto continue: .*--algo FILE.py", new.run("status", job, tracker).out
+    )

@@ -3,6 +3,8 @@
 import json
 import os
 import re
+import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -12,7 +14,7 @@ from msgspec.structs import replace
 
 from tests.support.internet import Internet, explain_unavailable
 from tests.support.keeper_lab import Lab
-from tests.support.processes import Peer, Tracker, free_endpoints
+from tests.support.processes import Peer, Tracker, free_endpoints, read_hint
 from tests.support.waiting import wait_until
 from zlb.core.limits import GRANT_NS, SECOND
 from zlb.drivers.curve import own_curve_key
@@ -85,7 +87,7 @@ def test_it_is_one_job_that_the_job_commands_control(desk, detach):
     desk("cancel")
     assert desk("result", job, code=6).integers == [3]
     await_tidiness(desk.state_dir)
-    assert "submit it again" in desk("retry", job, code=2).err
+    assert f"zlb status {job}" in desk("retry", job, code=2).err
 
 
 ENDINGS = {
@@ -98,7 +100,6 @@ ENDINGS = {
 }
 
 
-@pytest.mark.sampled(6)
 @pytest.mark.parametrize("ending", ENDINGS)
 def test_each_ending_is_reported_and_leaves_nothing(desk, detach, ending):
     source, options, code, words = ENDINGS[ending]
@@ -106,6 +107,100 @@ def test_each_ending_is_reported_and_leaves_nothing(desk, detach, ending):
     ended = desk("wait", code=code)
     assert words in ended.out + ended.err
     await_tidiness(desk.state_dir)
+
+
+def follow_hint(desk, said):
+    """Run the line `to continue:`, and return the job that it starts."""
+    answers = [desk(*command) for command in read_hint(said)]
+    return answers[0].out.strip()
+
+
+SLOW = (
+    HEAD.replace("(n)", "(n, step: int, tag: str)")
+    + "    time.sleep(0.002)\n    return n % step == int(tag)\n"
+)
+SLOW_OPTIONS = "-r:1500", "--all", "--param=step=100", "--param=tag=007", "--name=a b", "--chunk=100"
+
+
+def test_a_corrected_kernel_searches_only_the_rest_from_any_directory(desk, detach, monkeypatch, tmp_path):
+    job = detach(SLOW.replace("    return", "    1 // (n - 900)\n    return"), *SLOW_OPTIONS).out.strip()
+    failed = desk("wait", job, "--json", code=6)
+    assert failed.done["remaining"] == desk.status(job)["remaining"] != [["0", "1500"]]
+    Path("puzzle.py").write_text(SLOW)
+    monkeypatch.chdir(tmp_path)
+    rest = follow_hint(desk, failed.err)
+    assert desk.status(rest)["name"] == "a b"
+    hits = desk("result", job, code=6).integers + desk("wait", rest).integers
+    assert sorted(hits) == list(range(7, 1500, 100))
+    assert "to continue" not in desk("status", rest).out and desk.status(rest)["continue"] is None
+
+
+def test_a_search_whose_keeper_has_lost_it_is_stopped_and_continues_as_another(desk, detach):
+    job = detach(SLOW, *SLOW_OPTIONS, "-r1500:1M").out.strip()
+    wait_until(lambda: desk.status(job)["done"] != "0")
+    assert re.search(r"^left +about \d", desk("status").out, re.MULTILINE) and desk.status(job)["eta_s"] > 100
+    JobFolder.locate(desk.state_dir, "r" + job[1:]).remove()
+    wait_until(lambda: re.search(rf"^{job} +stopped", desk("jobs").out, re.MULTILINE))
+    (listed,) = desk("jobs", "--json").events
+    assert (listed["status"], listed["stopped"]) == ("running", True) and "does not answer" in listed[
+        "detail"
+    ]
+    Path("puzzle.py").write_text(SLOW)
+    rest = follow_hint(desk, desk("status", job).out)
+    earlier = desk.status(job)
+    assert earlier["status"] == "cancelled" and desk.status(rest)["ranges"] == earlier["remaining"]
+
+
+@pytest.mark.parametrize(
+    "victim", ["True", "n == 7 and os.path.exists('SEEN')"], ids=["slice", "confirmation"]
+)
+def test_it_goes_on_by_itself_after_killed_workers(desk, detach, tmp_path, victim):
+    body = f"""\
+    while not os.path.exists("{tmp_path}/go"):
+        time.sleep(0.01)
+    if {victim.replace("SEEN", f"{tmp_path}/seen")} and not os.path.exists("{tmp_path}/memory"):
+        os.kill(os.getpid(), 9)
+    if n == 7:
+        open("{tmp_path}/seen", "w").close()
+    return n == 7
+"""
+    job = detach(HEAD + body, "-r:9", "--all").out.strip()
+    (tmp_path / "go").touch()
+    wait_until(lambda: "after a pause" in desk.status(job)["detail"])
+    assert "stopped" not in desk.status(job)
+    (tmp_path / "memory").touch()
+    assert desk("wait", job).integers == [7]
+
+
+def test_volunteers_without_a_chosen_check_get_one_warning(desk, detach):
+    assert detach(SEVENS, "-r:9", "--volunteers").err.count("nothing checks") == 1
+    for options in ["--volunteers", "--verify=none"], []:
+        assert "nothing checks" not in detach(SEVENS, "-r:9", *options).err
+
+
+def test_the_command_to_continue_has_the_options_that_only_the_keeper_needs(desk, detach):
+    job = detach(SEVENS, "-r:9", "--volunteers", "--verify=quorum:2", "--deadline=90m").out.strip()
+    desk("cancel", job)
+    assert "--first --volunteers --verify quorum:2 --deadline 5400s --detach" in desk.status(job)["continue"]
+
+
+def test_it_needs_no_grid_and_python_can_start_it(desk, tracker, peer):
+    peer("--simd", "hashlib", "--tracker", tracker, more=desk.environment)
+    wait_until(lambda: desk("peers", "--json").out)
+    start = "job = zlb.Grid().search(puzzle, range(3000), until='all', detach=True, step=1000, tag='7')"
+    Path("main.py").write_text(f"{SLOW}{start}\nprint(job.id)\n")
+    job = subprocess.check_output([sys.executable, "main.py"], env=desk.environment, text=True).strip()
+    Path("main.py").unlink()
+    assert sorted(desk("wait", job).integers) == [7, 1007, 2007]
+    await_tidiness(desk.state_dir)
+
+
+def test_a_plain_wait_prints_an_ended_search_beside_a_run_once(desk, detach):
+    job = detach(SEVENS, "-r:9", "--all").out.strip()
+    wait_until(lambda: desk.status(job)["status"] == "complete")
+    for expected in ["7\t0000000000000001", "a"], ["a"]:
+        desk("run", "--detach", "--local", "echo", ":::", "a")
+        assert desk("wait").out.splitlines() == expected
 
 
 def test_a_keeper_that_cannot_load_the_kernel_refuses_it_at_once(desk, detach):
@@ -116,7 +211,6 @@ def test_a_keeper_that_cannot_load_the_kernel_refuses_it_at_once(desk, detach):
     await_tidiness(desk.state_dir)
 
 
-@pytest.mark.sampled(2)
 @pytest.mark.parametrize("need", ["open('NEEDED.py').close()", "__import__('runpy').run_module('needed')"])
 def test_a_keeper_that_lacks_something_for_a_hit_stops_until_a_retry(desk, detach, tmp_path, need):
     """The second test of 7 is the keeper's."""
@@ -143,12 +237,6 @@ def test_without_a_peer_it_is_refused_and_nothing_is_left(desk, hub, tracker):
     Path("puzzle.py").write_text(SEVENS)
     refusal = desk("submit", "--algo=puzzle.py", "--detach", code=5).err
     assert "Start zlb peer" in refusal and "zlb cancel" not in refusal
-    assert not desk("jobs").out and not any(desk.state_dir.glob("jobs/*"))
-
-
-def test_without_a_grid_it_is_a_usage_error_as_in_earlier_releases(desk, tracker):
-    Path("puzzle.py").write_text(SEVENS)
-    assert "run zlb grid create" in desk("submit", "--algo=puzzle.py", "--detach", code=2).err
     assert not desk("jobs").out and not any(desk.state_dir.glob("jobs/*"))
 
 
@@ -211,9 +299,15 @@ def test_it_runs_under_a_grant_that_retry_renews(internet, tmp_path, spawn):
     expired = replace(expired, signature=own_key(laptop.state_dir).sign(expired.signed))
     kept.change_control(lambda control: replace(control, grant=expired))
     lab.wait_until(lambda: "grant has expired" in read_status()["detail"])
+    assert read_status()["grant_ends"].startswith("1970")
+    assert read_hint(lab.zlb("laptop", "status", job, tracker).out)[0][:2] == ["retry", job]
+    elsewhere = lab.zlb("owner", "status", job, tracker).out
+    submit, cancel = read_hint(elsewhere)
+    assert (submit[:3], cancel[:2]) == (["submit", "--algo", "puzzle.py"], ["cancel", job])
+    assert "grant   until 1970" in elsewhere
     os.utime(kept.path, (0, 0))
     release_expired(kept.state_dir)  # as after a month
-    assert "only zlb retry on" in lab.zlb("owner", "retry", job, tracker, code=6).err
+    assert "only its submitter" in lab.zlb("owner", "retry", job, tracker, code=6).err
 
     assert "grant ends on" in lab.zlb("laptop", "retry", job, tracker).err
     ended = lab.zlb("owner", "wait", job, "--json", tracker)

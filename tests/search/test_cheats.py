@@ -2,11 +2,15 @@
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from tests.support.processes import Answer, Peer, Tracker, free_endpoints, spawning, start_peer
+from zlb.core.config import SearchOptions
+from zlb.protocols.search.verification.credit import OTHERS
+from zlb.search.search_bans import count_unrepeated
 
 pytestmark = pytest.mark.slow
 
@@ -200,3 +204,26 @@ def test_a_peer_that_lacks_the_kernel_is_done_without(
     assert found(answer) == [626331, 704623, 837799, 939497]
     assert credited(answer) <= {one.node for one in able}
     unable.wait_for("no kernel is named 'collatz'")
+
+
+@pytest.mark.parametrize(
+    ("accused", "options", "unrepeated"),
+    [
+        ([], {}, 0),
+        ([("liar.key.1", False)], {}, 1110),
+        ([("browser-1.hub.1", True)], {}, 1001),
+        ([("liar.key.1", False), ("liar.key.2", False)], {"copies": 2}, 0),
+        ([("liar.key.1", False)], {"call_verify": "quorum:2"}, 0),
+        ([("liar.key.1", False), ("browser-1.hub.1", True)], {"call_verify": "quorum:2"}, 1111),
+    ],
+)
+def test_the_integers_that_rest_on_the_word_of_cheats_are_counted(accused, options, unrepeated) -> None:
+    credit = {
+        "browser-1.hub.1": 1,
+        "liar.key.1": 10,
+        "liar.key.2": 100,
+        OTHERS: 1000,
+        "browser-2.hub.1": 5000,
+    }
+    request = SimpleNamespace(options=SearchOptions(**options))
+    assert count_unrepeated(request, accused, credit) == unrepeated

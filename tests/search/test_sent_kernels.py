@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.processes import ENOUGH_S, Answer
+from tests.support.processes import ENOUGH_S, Answer, read_hint
 from tests.support.separate_peers import SeparatePeers, start_separate_peers
 from zlb.search.search_notes import SearchNotes
 
@@ -428,3 +428,39 @@ def test_trackers_supply_the_peers_and_keep_no_job(cluster, environment, tmp_pat
     assert ended.stdout == "5\n", ended.stderr
     assert "ends with this program" in ended.stderr
     assert [json.dumps(job) for job in cluster("jobs", "--json").events if job["kernel"] == "mine"] == []
+
+
+def test_a_failed_search_prints_the_command_for_the_corrected_kernel(peers, search, submit, tmp_path):
+    source = (
+        HEAD
+        + "@zlb.kernel\ndef fails(n):\n    time.sleep(0.001)\n    return 1 // (n - 700) > 1 or n % 100 == 7\n"
+    )
+    (peers.home / "fails.py").write_text(source)
+    failed = search("fails.py", "-r:1000", "--all", "--chunk=50", f"--checkpoint={tmp_path}/saved")
+    (peers.home / "fails.py").write_text(source.replace("1 // (n - 700) > 1 or ", ""))
+    rest = submit(*read_hint(failed.err)[0][1:])
+    assert (failed.code, rest.code) == (6, 0) and failed.integers
+    assert sorted(failed.integers + rest.integers) == list(range(7, 1000, 100))
+
+
+def test_a_hung_worker_is_replaced_and_its_slice_repeated_elsewhere(peers, script):
+    """It stops at an integer, after it has returned other slices."""
+    answer = script(f"""
+        import signal, zlb.sent.slice_machines
+        zlb.sent.slice_machines.OVERDUE_S_MIN = 2
+        HUNG = {str(peers.home.parent / uuid.uuid4().hex)!r}
+
+        @zlb.kernel
+        def hangs(n):
+            time.sleep(0.001)
+            os.environ["SEEN"] = seen = str(int(os.environ.get("SEEN", 0)) + 1)
+            if seen == "2500" and not os.path.exists(HUNG):
+                open(HUNG, "w").write(socket.gethostname())
+                os.kill(os.getpid(), signal.SIGSTOP)
+            return n % 1000 == 7
+
+        print([hit.n for hit in zlb.Grid().search(hangs, range(6000), until="all").result()], open(HUNG).read())
+    """)
+    hits, _, hung = answer.out.strip().rpartition(" ")
+    assert json.loads(hits) == list(range(7, 6000, 1000)) and hung.startswith("peer-")
+    assert "so others have searched its integers" in answer.err

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import subprocess
@@ -125,6 +126,13 @@ class Answer:
         """The last line of `--json`."""
         assert self.events[-1]["event"] == "done", self.err
         return self.events[-1]
+
+
+def read_hint(said: str) -> list[list[str]]:
+    """Return the arguments of each command in the line `to continue:`, without the variables and the program."""
+    (line,) = re.findall("^to continue: (.+)", said, re.MULTILINE)
+    commands = map(shlex.split, line.split(" && "))
+    return [words[words.index("zlb") + 1 :] for words in commands]
 
 
 @pytest.fixture(scope="session")

@@ -544,12 +544,15 @@ class Grid(Executor):
         timeout: float | None = None,
         name: str = "",
         checkpoint: str | Path | None = None,
+        detach: bool | None = None,
         **params: object,
     ) -> Job:
         """Start a search, and return its `zlb.Job`: `grid.search("sha256", range(2**32), difficulty=24)`.
 
         `kernel` is the name of an installed one, or a function that `zlb.kernel` has made one. If no peer has that
         installed, it runs where functions of yours do, and ends with this program (docs/guides/writing-kernels.md).
+        With `detach=True`, trackers and a keeper run it instead, so that it outlives this program as a hash search
+        at trackers does. A kernel that is a class, or has a parameter of that name, gets `detach` as a parameter.
 
         Instead of `numbers` it can search `words`, the lines of a file: `grid.search("md5", words="list.txt",
         digest=…)`. Hits then have a `word`. This runs where functions of yours do, and ends with this program.
@@ -565,6 +568,7 @@ class Grid(Executor):
         from zlb.calls.packing.pickled_calls import name_of
         from zlb.search.grid_search import (
             choose_rule,
+            is_parameter,
             make_request,
             start_job,
             start_kernel_job,
@@ -577,6 +581,8 @@ class Grid(Executor):
         self._refuse_balance("search")
         if not isinstance(kernel, str) and not hasattr(kernel, "validate"):
             raise ValueError(f"{name_of(kernel)} is not a kernel: put @zlb.kernel above its definition")
+        if detach is not None and is_parameter(kernel, "detach"):
+            params["detach"], detach = detach, None
         rules = self._options.change(timeout=timeout, verify=verify)
         warn_of_shadowed(
             kernel, until=until != "first", verify=verify, timeout=timeout, name=name, checkpoint=checkpoint
@@ -584,6 +590,8 @@ class Grid(Executor):
         if words is None and (rules.gpus or rules.labels):
             raise ValueError("a search of a range cannot take gpus or labels")
         if words is not None:
+            if detach:
+                raise ValueError("a search of words cannot be detached")
             if numbers is not None or verify is not None or name:
                 advice = "" if verify is None else ": use grid.options(verify=...).search(...)"
                 raise ValueError(f"words cannot be combined with numbers, verify or name{advice}")
@@ -605,10 +613,26 @@ class Grid(Executor):
         request = request._replace(name=name)
         if checkpoint is not None:
             request = request._replace(checkpoint=Path(checkpoint), code=digest_kernel(request.kernel))
+        if detach:
+            return self._search_detached(request._replace(is_detached=True), rules, isinstance(kernel, str))
         if not request.has_users_kernel:
             return start_job(request, Job)
         request = request._replace(open_calls=partial(self._open_kernel_calls, rules))
         return start_job(request, Job) if isinstance(kernel, str) else start_kernel_job(request)
+
+    def _search_detached(self, request: SearchRequest, options: Options, is_by_name: bool) -> Job:
+        from zlb.api.kernel_machines import open_grid_submission
+        from zlb.search.grid_search import name_kernel_file, start_detached_job
+        from zlb.search.start import open_search
+
+        if is_by_name or not request.has_users_kernel:
+            return start_detached_job(request, open_search)
+        if self._project is not None:
+            raise ValueError("a detached search takes no project: pass project=False")
+        request = request.with_options(kernel_file=name_kernel_file(request.kernel))
+        return start_detached_job(
+            request, partial(open_grid_submission, self._machines, self._calls.program, options)
+        )
 
     def _open_kernel_calls(self, options: Options, request: SearchRequest) -> KernelRuns:
         from zlb.api.kernel_machines import open_grid_calls

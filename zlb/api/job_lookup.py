@@ -6,7 +6,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from zlb.api.catalog.catalog import RUN_ID, Catalog
-from zlb.api.catalog.handles import RunHandle, TrackedHandle
+from zlb.api.catalog.handles import RunHandle
+from zlb.api.catalog.tracked_handles import TrackedHandle
 from zlb.core.errors import ZlbError
 from zlb.core.grid_errors import JobFailed
 from zlb.membership.grid_target import GridTarget

@@ -23,7 +23,7 @@ from zlb.core.limits import (
     SECOND,
     SLICE_NS,
 )
-from zlb.core.message import Count, Name, NodeOrNone
+from zlb.core.message import Count, Name, NodeOrNone, Text
 
 
 class NeighboursConfig(Struct, frozen=True):
@@ -211,6 +211,12 @@ class SearchOptions(Struct, frozen=True, kw_only=True):
     """A digest of the submitter's copy of a user's kernel, which peers compare with theirs. Empty for zlb's own."""
     keeper: NodeOrNone = ""
     """The host name of a held search's keeper, for display only."""
+    kernel_file: Text = ""
+    """Of a held search: its `--algo`, with the absolute path on the submitter; empty if no file defines the kernel."""
+    call_verify: Text = ""
+    """Of a held search: its `--verify`, which its calls carry out. Empty if it has passed through 0.13.0."""
+    uses_volunteers: bool = False
+    """Of a held search: its `--volunteers`. These three are only for the command that continues it."""
 
     @property
     def verify_text(self) -> str:

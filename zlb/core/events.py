@@ -146,6 +146,12 @@ class JobEnded(NamedTuple):
     rows: tuple[Row, ...] = ()
     """Evidence for a certificate, if it was to be kept."""
     coordinator: NodeId = NodeId("")
+    unrepeated: int = 0
+    """The integers that count as searched on the word of machines that were caught cheating. Its submitter sets it."""
+
+    @property
+    def has_ended_early(self) -> bool:
+        return self.status in ("cancelled", "failed")
 
     @property
     def outcome(self) -> str:

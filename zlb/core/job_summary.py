@@ -155,6 +155,8 @@ class JobSummary(Struct, array_like=True, frozen=True, gc=False):
     warnings: Annotated[tuple[Text, ...], Meta(max_length=JOB_WARNINGS_MAX)] = ()
     """The first that an attached run would have printed. Only a detached job has them."""
     standby: StandbyStatus | None = None
+    grant_ends_wall_ns: Count = 0
+    """Only of a held search that runs under a grant."""
 
     @property
     def phase(self) -> JobPhase:

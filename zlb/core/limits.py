@@ -744,7 +744,7 @@ HEARSAY_MAX = 8
 AUTOMATIC_CHECKPOINT_KEPT_NS = 30 * 24 * 3600 * SECOND
 """How long a checkpoint that Ctrl-C left in the state directory waits to be resumed: longer than a holiday."""
 RESUME_RANGES_MAX = 64
-"""Ranges in the command that continues an interrupted search. With more, it names a checkpoint file instead."""
+"""Ranges in the command that continues an interrupted search. With more, it names a file instead."""
 DRAIN_NS_MAX = 3 * SECOND
 """How long a cancelled job waits for its workers' last reports: as long as a silent lease lives."""
 

@@ -50,7 +50,7 @@ def require_room(folder: JobFolder, needed: int) -> int:
 def explain_full_disk(state_dir: Path, needed: int, free: int) -> str:
     left = f"{humanize.size(free)} left for jobs ({humanize.size(KEEPER_FREE_BYTES_MIN)} stay free)"
     why = f"it needs another {humanize.size(needed)}, and {state_dir} has only {left}"
-    return f"{why}: make room on that disk, or choose another machine with --keeper"
+    return f"{why}: make room on that disk. A map or a command can also choose another machine with --keeper"
 
 
 def explain_old_keeper(size: int, room: int) -> str:

@@ -46,7 +46,7 @@ from zlb.wire import values
 FORMAT = StoredFormat("checkpoint", 1)
 KIND = "zlb-checkpoint"
 AUTOMATIC_FOLDER = "interrupted"
-"""In the state directory: checkpoints that the user did not ask for, and which zlb therefore deletes."""
+"""In the state directory: checkpoints and ranges that the user did not ask for, and which zlb therefore deletes."""
 HEAD_BYTES = 4096
 """A file that does not name its kind within this many bytes is refused without being read whole."""
 SAVE_INTERVAL_S = 1.0
@@ -153,15 +153,9 @@ class SearchCheckpoint:
             raise CheckpointError(self.path, f"cannot write it: {error.strerror}") from None
 
     def save_automatically(self, state_dir: Path) -> None:
-        """Save to a new file in the state directory, and delete expired ones. Raises `CheckpointError`, `OSError`."""
-        state_dir.mkdir(0o700, parents=True, exist_ok=True)
-        (folder := state_dir / AUTOMATIC_FOLDER).mkdir(exist_ok=True)
-        self.path = folder / f"{self.job.id}.checkpoint"
+        """Save to a new file in the state directory. Raises `CheckpointError`, `OSError`."""
+        self.path = make_automatic_folder(state_dir) / f"{self.job.id}.checkpoint"
         self.save()
-        for path in folder.glob("*.checkpoint"):
-            with suppress(FileNotFoundError):  # another process deletes it
-                if time.time_ns() - path.stat().st_mtime_ns > AUTOMATIC_CHECKPOINT_KEPT_NS:
-                    path.unlink()
 
     def delete_if_automatic(self, state_dir: Path) -> None:
         """Call this once the result has been delivered."""
@@ -275,6 +269,18 @@ class SearchCheckpoint:
             if not self._save_failed:
                 logging.getLogger("zlb").warning("%s; progress is not being saved", error)
             self._save_failed = True
+
+
+def make_automatic_folder(state_dir: Path) -> Path:
+    """Return the folder for the files that printed commands name, and delete the expired ones. Raise `OSError`."""
+    state_dir.mkdir(0o700, parents=True, exist_ok=True)
+    folder = state_dir / AUTOMATIC_FOLDER
+    folder.mkdir(exist_ok=True)
+    for path in [*folder.glob("*.checkpoint"), *folder.glob("*.ranges")]:
+        with suppress(FileNotFoundError):  # another process deletes it
+            if time.time_ns() - path.stat().st_mtime_ns > AUTOMATIC_CHECKPOINT_KEPT_NS:
+                path.unlink()
+    return folder
 
 
 def _read(path: Path) -> _CheckpointContent | None:

@@ -76,8 +76,12 @@ class DirectSearch(OpenSearch):
         self._reactor = reactor
 
     def run(self, on_event: OnEvent, stop: StopToken) -> JobEnded:
+        accused: list[tuple[str, bool]] = []
+
         def ban_cheats(event: Event) -> None:
             on_event(event)
+            if isinstance(event, WorkerAccused):
+                accused.append((event.node, event.is_browser))
             if isinstance(event, WorkerAccused) and self.request.target.peers:
                 from zlb.search.search_bans import ban_cheat
 
@@ -90,9 +94,18 @@ class DirectSearch(OpenSearch):
         ):
             if not self.request.target.peers:
                 keep_kernels_in(self.state.kernel_dir())
-            return coordinate(
+            ended = coordinate(
                 self.request, self.checkpoint.resumed, self.state, listen, stop, self._attach, self._calls
             )
+        if not accused:
+            return ended
+        from zlb.search.search_bans import count_unrepeated
+
+        credit: dict[str, int] = {view.node: view.credit for view in ended.workers}
+        return ended._replace(unrepeated=count_unrepeated(self.request, accused, credit))
+
+    def fetch_checkpoint(self) -> SearchCheckpoint:
+        return self.checkpoint
 
 
 def coordinate(

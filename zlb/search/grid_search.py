@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+import os
+import sys
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING, TypeVar
 
@@ -112,6 +114,24 @@ def choose_rule(until: str | int, listed: int) -> tuple[StopRule, int]:
     )
 
 
+def is_parameter(kernel: str | Kernel, name: str) -> bool:
+    """Return whether a kernel may have this parameter. Of a user's kernels, only a function declares them."""
+    loaded = load_kernel(kernel) if isinstance(kernel, str) else kernel
+    if isinstance(loaded, FunctionKernel):
+        return name in loaded.parameter_names
+    return loaded.name not in OWN
+
+
+def name_kernel_file(kernel: Kernel | None) -> str:
+    """Return the `--algo` of a kernel in an imported module. Running a script for it would start its search again."""
+    module = sys.modules.get(getattr(kernel, "__module__", ""))
+    path = getattr(module, "__file__", None) or ""
+    if module is None or module.__name__ == "__main__" or not path.endswith(".py"):
+        return ""
+    names = [name for name, value in vars(module).items() if value is kernel]
+    return f"{os.path.abspath(path)}:{names[0]}" if names else ""
+
+
 def warn_of_shadowed(kernel: object, **options: object) -> None:
     """Warn of each option of the search that is set, and has the name of one of the kernel's parameters."""
     for name in kernel.parameter_names if isinstance(kernel, FunctionKernel) else ():
@@ -131,6 +151,36 @@ def start_job(request: SearchRequest, kind: type[J], may_send: bool = False) -> 
     except ZlbError as error:
         raise explain(error) from None
     return _run_in_background(search, kind, may_send)
+
+
+def start_detached_job(
+    request: SearchRequest, open_at_trackers: Callable[[SearchRequest], OpenSearch]
+) -> Job:
+    """Return once the program may exit. Raise `ValueError` without trackers."""
+    from zlb.search.default_target import find_tracked_target
+    from zlb.search.tracked_search import TrackedSearch
+
+    if not (request.target.trackers or request.target.is_named):
+        request = request._replace(target=find_tracked_target(request.target)[0])
+    if not request.target.trackers:
+        raise ValueError(
+            "detach=True needs a tracker: start zlb-tracker, or name one, as in Grid('tcp://lab:7101')"
+        )
+    if request.timeout_ns:  # `make_request` knew of no trackers
+        request = request.with_options(within_ns=request.timeout_ns)._replace(timeout_ns=None)
+    try:
+        with ExitStack() as on_failure:
+            search = on_failure.push(open_at_trackers(request))
+            assert isinstance(search, TrackedSearch)
+            search.submit()
+            search.detach()
+            for line in search.confirm_start():
+                logging.getLogger("zlb").info("%s: %s", request.job.id, line)
+            on_failure.pop_all()
+    except ZlbError as error:
+        raise explain(error) from None
+    # The keeper has its own copy of the kernel, so changes of the program's variables no longer matter.
+    return _run_in_background(search, Job, watches_variables=False)
 
 
 def start_kernel_job(request: SearchRequest) -> Job:
@@ -182,7 +232,9 @@ def find_job(target: GridTarget, job: JobId) -> Job:
     return _run_in_background(TrackedSearch(request), kind)
 
 
-def _run_in_background(search: OpenSearch, kind: type[J], may_send: bool = False) -> J:
+def _run_in_background(
+    search: OpenSearch, kind: type[J], may_send: bool = False, watches_variables: bool = True
+) -> J:
     def run(on_event: Listener, stop: StopToken) -> JobEnded:
         with closing(search):
             ended = search.run(on_event, stop)
@@ -193,7 +245,7 @@ def _run_in_background(search: OpenSearch, kind: type[J], may_send: bool = False
         return ended
 
     request = search.request
-    variables = _note_variables(request.kernel)
+    variables = _note_variables(request.kernel) if watches_variables else None
     outlives_us = bool(request.target.trackers)
     return kind(request.job.id, request.size, run, outlives_us, _choose_hit_maker(request))
 

@@ -214,6 +214,8 @@ class Job:
             failure = explain(error)
         if ended is not None and ended.detail == WITH_VOLUNTEERS:  # trackers pass on only this
             self._on_event(VolunteersUsed(ended.job))
+        if ended is not None and ended.unrepeated:
+            self._warn(humanize.unrepeated(ended.unrepeated))
         with self._changed:
             self._ended, self._failure = ended, failure
             if ended is not None:

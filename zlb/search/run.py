@@ -13,6 +13,7 @@ from zlb.search.request import SearchRequest
 
 if TYPE_CHECKING:
     from zlb.search.certificate_writer import CertificateWriter
+    from zlb.search.checkpoint_file import SearchCheckpoint
 
 Listener = Callable[[Event], None]
 UNCLAIMED = "no peer works on it yet"
@@ -37,6 +38,10 @@ class OpenSearch(ExitStack, ABC):
     @abstractmethod
     def run(self, on_event: Listener, stop: StopToken) -> JobEnded:
         """Block until the job has ended, and pass on its events. `stop` and the request's timeout cancel it."""
+
+    @abstractmethod
+    def fetch_checkpoint(self) -> SearchCheckpoint:
+        """Return the progress of a job that has ended early, from which another can continue. Raise `ZlbError`."""
 
     def write_certificate(self, ended: JobEnded) -> None:
         """Write the certificate, if the request names a file for it."""

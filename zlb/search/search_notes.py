@@ -3,6 +3,7 @@
     ID.json     a search that is open, as far as this machine knows
     ID.lock     held by the process that coordinates a search without a tracker
     ID.ended    a search at the trackers that has ended
+    ID.unread   a detached search whose hits were not read after its end; it has the directory of the submission
 
 Nobody else knows these facts. Trackers do not record who has submitted a search, a tracker that is down cannot say that
 it keeps one, and a search without a tracker lives in one process. Notes are not durable, and a search goes on without.
@@ -148,6 +149,26 @@ class SearchNotes:
             ended = sorted(self._list_files(".ended"), key=os.path.getmtime)
             for path in ended[:-JOB_RECORDS_MAX]:
                 path.unlink()
+                self.mark_read(path.stem)
+
+    def mark_unread(self, job: str) -> None:
+        try:
+            (self._path / f"{job}.unread").write_bytes(os.fsencode(os.path.realpath(os.getcwd())))
+        except OSError as error:
+            log.debug("cannot note that %s is detached: %s", job, error)
+
+    def mark_read(self, job: str) -> None:
+        if self.is_own(job):
+            with suppress(OSError):  # it was not detached, or was read before
+                (self._path / f"{job}.unread").unlink()
+
+    def list_unread(self) -> dict[str, str]:
+        """Return the directory of each such search."""
+        unread = {}
+        for path in self._list_files(".unread"):
+            with suppress(OSError):  # it has just been read
+                unread[path.stem] = os.fsdecode(path.read_bytes())
+        return unread
 
     def has_open(self, job: str) -> bool:
         return os.path.exists(self._path / f"{job}.json")
@@ -156,7 +177,7 @@ class SearchNotes:
         return os.path.exists(self._path / f"{job}.ended")
 
     def remove(self, job: str) -> None:
-        for suffix in ".json", ".lock", ".draft":
+        for suffix in ".json", ".lock", ".draft", ".unread":
             with suppress(OSError):
                 (self._path / f"{job}{suffix}").unlink()
 

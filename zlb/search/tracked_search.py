@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import queue
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 
 from msgspec.structs import asdict, replace
@@ -28,7 +28,15 @@ from zlb.core.events import (
 )
 from zlb.core.held_searches import is_held
 from zlb.core.ids import Endpoint, JobId, NodeId
-from zlb.core.limits import COUNT_MAX, INTEGERS_MAX, MS, NO_PROGRESS_NS, PEERS_KNOWN_MAX, SECOND
+from zlb.core.limits import (
+    COUNT_MAX,
+    HITS_PER_JOB_MAX,
+    INTEGERS_MAX,
+    MS,
+    NO_PROGRESS_NS,
+    PEERS_KNOWN_MAX,
+    SECOND,
+)
 from zlb.core.timers import NEVER
 from zlb.core.work import TASK_FAMILY, Hit, Oracle, Row, SearchJob, StopRule
 from zlb.drivers.state_dir import State
@@ -54,11 +62,13 @@ from zlb.protocols.tracker.queries import (
     PeerLine,
     ReadEvidence,
     ResumeJob,
+    Resumption,
+    WatchJob,
 )
 from zlb.search.checkpoint_file import SearchCheckpoint
 from zlb.search.request import SearchRequest
 from zlb.search.run import UNCLAIMED, Listener, OpenSearch
-from zlb.search.search_bans import ban_cheat, warn_of_banned_work
+from zlb.search.search_bans import ban_cheat, count_unrepeated, warn_of_banned_work
 from zlb.search.search_notes import SearchNote, SearchNotes
 from zlb.search.wait_reasons import ask_coordinator, explain_old_trackers, explain_priority
 from zlb.tracker import tracker_client
@@ -86,6 +96,46 @@ def fetch_request(trackers: Trackers, job: JobId) -> SearchRequest:
     target = GridTarget(trackers.state_dir, 0, trackers=trackers.endpoints)
     search = SearchJob(job, spec.kernel, spec.params, read_spans(spec.spans), spec.rule, spec.hits_wanted)
     return SearchRequest.recall(target, search)._replace(options=spec, name=humanize.text(spec.name) or None)
+
+
+def fetch_progress(trackers: Trackers, request: SearchRequest) -> SearchCheckpoint:
+    """Return what is done of a job. Of its hits, that has only those which change what remains, without digests.
+
+    Only a checkpoint file can continue rolled versions. That needs all hits, so then they are read.
+    """
+    job = request.job
+    state = _fetch_resumption(trackers, job.id)
+    progress = SearchCheckpoint(job)
+    progress.done = read_spans(state.done)
+    if job.rule is StopRule.LOWEST:
+        progress.hits = [Hit(*state.lowest)] if state.lowest else []
+    elif request.rolled is None:
+        progress.hits = [Hit(n, b"") for n in state.loose]
+        progress.has_all_hits = not state.hits
+    else:
+        reader = HitReader(job.id)
+        is_last = False
+        while not is_last:
+            page = reader.read(trackers)
+            progress.hits += [Hit(*hit) for hit in page.new_hits]
+            is_last = page.is_last
+    return progress
+
+
+def _fetch_resumption(trackers: Trackers, job: JobId) -> Resumption:
+    while True:
+        epoch = trackers.ask(WatchJob(job, HITS_PER_JOB_MAX)).line.epoch
+        try:
+            return trackers.ask(ResumeJob(job, epoch))
+        except TrackersRefuse as refusal:
+            if refusal.why is not Denied.STALE:  # else it has just got another coordinator
+                raise
+
+
+def count_unrepeated_at(trackers: Trackers, request: SearchRequest, accused: Iterable[Accusation]) -> int:
+    """See `count_unrepeated`. Trackers keep accusations and credit, so any machine gets the same number."""
+    credit = {line.node: line.integers for line in trackers.ask(ListCredit((request.job.id,)))}
+    return count_unrepeated(request, [(one.node, one.is_browser) for one in accused], credit)
 
 
 class TrackedSearch(OpenSearch):
@@ -116,7 +166,7 @@ class TrackedSearch(OpenSearch):
         self._notes = SearchNotes(request.target.state_dir)
         self._hits = HitReader(self._job)
         self._delivered: list[Hit] = []
-        self._accused: set[str] = set()
+        self._accused: dict[str, Accusation] = {}
         self._warnings = JobWarnings()
         self.roster: list[PeerLine] = []
         """The registered peers, as of `count_peers`."""
@@ -159,6 +209,10 @@ class TrackedSearch(OpenSearch):
                 raise tracker_client.TrackersUnreachable(str(error), error.exit_code) from None
             raise
         self._notes.write(replace(SearchNote.describe(self.request), cluster=self.trackers.cluster_id))
+
+    def detach(self) -> None:
+        """After `submit`, note that nobody is reading the hits, so that a plain `zlb wait` does not omit them."""
+        self._notes.mark_unread(self._job)
 
     def confirm_start(self) -> list[str]:
         """After `submit`, wait until the user may leave. Return lines that say what else the job depends on."""
@@ -242,18 +296,20 @@ class TrackedSearch(OpenSearch):
         if failed_at_once and is_extended_puzzle(line.kernel, self.request.params):
             # An older tracker may have chosen an older coordinator, which only names what it does not know.
             line = replace(line, detail=f"{line.detail}; note that {NEEDS_UPGRADE} on trackers and peers")
-        return _describe_end(line, credit)
+        self._notes.mark_read(self._job)
+        ended = _describe_end(line, credit)
+        if not self._accused:
+            return ended
+        return ended._replace(
+            unrepeated=count_unrepeated_at(self.trackers, self.request, self._accused.values())
+        )
 
     def fetch_checkpoint(self) -> SearchCheckpoint:
-        """Return the progress of a cancelled job, from which another search can continue."""
-        assert self.line is not None, "`cancel` has polled"
-        state = self.trackers.ask(ResumeJob(self._job, self.line.epoch))
-        checkpoint = SearchCheckpoint(self.request.job)
-        checkpoint.done = read_spans(state.done)
-        checkpoint.hits = self._delivered
-        if self.request.job.rule is StopRule.LOWEST and state.lowest is not None:
-            checkpoint.hits = [Hit(*state.lowest)]
-        return checkpoint
+        self._following.close()  # the timeout applied only while the job was open
+        progress = fetch_progress(self.trackers, self.request)
+        if self.request.job.rule is not StopRule.LOWEST:
+            progress.hits, progress.has_all_hits = self._delivered, True
+        return progress
 
     def count_peers(self, state: State | None = None) -> int | None:
         """Return None if no tracker answers. Save the peers' endpoints in `state`, for `find_fallback`."""
@@ -335,7 +391,7 @@ class TrackedSearch(OpenSearch):
         for accusation in accused:
             if accusation.node in self._accused:
                 continue
-            self._accused.add(accusation.node)
+            self._accused[accusation.node] = accusation
             why = humanize.text(accusation.why)
             event = WorkerAccused(
                 self._job, NodeId(accusation.node), why, accusation.again, accusation.is_browser

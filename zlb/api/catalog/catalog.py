@@ -24,20 +24,23 @@ from zlb.api.catalog.handles import (
     describe_note,
     describe_run,
 )
-from zlb.api.catalog.listing import CatalogEntry, JobListing, Silence
+from zlb.api.catalog.listing import CatalogEntry, JobListing, Kind, Silence, find_search_kind
 from zlb.api.catalog.tracker_source import TrackerSource
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import Unreachable
-from zlb.core.held_searches import is_held, name_search
+from zlb.core.held_searches import name_search
 from zlb.core.job_phase import Waiting
+from zlb.core.job_summary import JobSummary
+from zlb.core.limits import NO_PROGRESS_NS
 from zlb.drivers.random_names import ALPHABET, RUN_PREFIX
 from zlb.jobs.control import explain_revocation
 from zlb.jobs.folder import JOB_ID, JobFolder, list_folders, list_jobs_of
 from zlb.jobs.views.local_run import CheckpointRunView
 from zlb.jobs.views.lookup import JobFinder, KeptRunView, ListedRun
+from zlb.protocols.tracker.commands import Status
 from zlb.search.search_notes import SearchNotes
-from zlb.sent.held.keeper import SearchKeeper
+from zlb.sent.held.keeper import SearchKeeper, find_obstacle
 from zlb.tracker.lookup import Endpoints
 from zlb.wire.job_messages import NO_SUCH_JOB
 
@@ -106,7 +109,9 @@ class Catalog:
         has_other_source = others or self.finder.has_answers or self.trackers.is_asked
         if self.trackers.usual and not has_other_source:
             tracked = self.trackers.list_usual()
-        entries = heapq.merge(tracked.entries, sorted(others, key=_find_age), key=_find_age)
+        holders = {summary.progress.search: summary for summary in runs.holders}
+        searches = [_mark_if_stopped(entry, holders.get(entry.job)) for entry in tracked.entries]
+        entries = heapq.merge(searches, sorted(others, key=_find_age), key=_find_age)
         return JobListing(list(entries), [*tracked.silences, *runs.silences])
 
     def list_runs(self, with_reported: bool = True) -> JobListing:
@@ -143,7 +148,7 @@ class Catalog:
         raise _explain_unknown(text, listing)
 
     def _has_held_search(self) -> bool:
-        return any(is_held(note.kernel) for note in self._notes.list_open())
+        return any(find_search_kind(note.kernel) is Kind.HELD_SEARCH for note in self._notes.list_open())
 
     def open(self, job: str) -> JobHandle:
         """Return the job with this id. Whether trackers have such a search shows only when they are asked."""
@@ -253,6 +258,15 @@ def _warn_if_foreign(entry: CatalogEntry) -> None:
     """Without a job of one's own, commands that only read default to somebody else's."""
     if not entry.is_own:
         log.warning("%s was submitted by another account or machine", humanize.text(entry.job))
+
+
+def _mark_if_stopped(entry: CatalogEntry, holder: JobSummary | None) -> CatalogEntry:
+    line = entry.line
+    is_running = line.status is Status.RUNNING and not entry.is_stale
+    if entry.kind is not Kind.HELD_SEARCH or not is_running or line.elapsed_ns < NO_PROGRESS_NS:
+        return entry
+    obstacle = find_obstacle(line, holder)
+    return entry.with_obstacle(obstacle) if obstacle.is_stop else entry
 
 
 def _find_age(entry: CatalogEntry) -> int:

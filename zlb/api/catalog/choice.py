@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Literal
 
-from zlb.api.catalog.listing import CatalogEntry, JobListing
+from zlb.api.catalog.listing import CatalogEntry, JobListing, Kind
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.held_searches import is_held
 from zlb.core.job_phase import Cancelled, Stopping
+from zlb.protocols.tracker.commands import Status
 
 Purpose = Literal["read", "collect", "logs", "steer", "retry", "forget"]
 """`read` is for status, and `collect` for wait and result. `steer` is for cancel, pause, resume and priority."""
@@ -50,7 +50,7 @@ def choose_default(listing: JobListing, purpose: Purpose) -> CatalogEntry:
 def _suits(entry: CatalogEntry, purpose: Purpose) -> bool:
     if entry.summary or purpose not in FOR_RUNS:
         return True
-    return purpose == "retry" and entry.is_open and is_held(entry.line.kernel)
+    return purpose == "retry" and entry.is_open and entry.kind is Kind.HELD_SEARCH
 
 
 def choose_named(listing: JobListing, name: str, purpose: Purpose) -> CatalogEntry | None:
@@ -86,12 +86,23 @@ def choose_awaited(listing: JobListing, directory: str | None) -> list[CatalogEn
         return [choose_default(listing, "collect")]
     if directory is not None:  # a search has no directory, so it belongs to each
         awaited = [entry for entry in awaited if entry.directory == directory or entry.is_tracked] or awaited
-    if len(awaited) == 1:
-        return awaited
-    wanted = [entry for entry in awaited if not is_cancelled(entry)]
+    wanted = awaited if len(awaited) == 1 else [entry for entry in awaited if not is_cancelled(entry)]
     if not wanted:
         raise _refuse("only cancelled jobs are left to collect", awaited)
-    return sorted(wanted, key=lambda entry: (entry.is_stale, entry.is_open))
+    unread = [entry for entry in entries if _is_unread_in(entry, directory)]
+    return sorted([*unread, *wanted], key=lambda entry: (entry.is_stale, entry.is_open))
+
+
+def _is_unread_in(entry: CatalogEntry, directory: str | None) -> bool:
+    """A search that would be awaited while it is open must not be left out for having ended a moment earlier."""
+    is_here = bool(entry.unread_in) and directory in (None, entry.unread_in)
+    return is_here and entry.line.status is not Status.CANCELLED
+
+
+def _may_have_news(entry: CatalogEntry) -> bool:
+    """Return whether it is a search that has ended, and whose result the user has not seen."""
+    is_void = entry.line.status is Status.CANCELLED and not entry.line.hits
+    return entry.has_just_ended or (bool(entry.unread_in) and not is_void)
 
 
 def is_cancelled(entry: CatalogEntry) -> bool:
@@ -127,7 +138,9 @@ def explain_left_out(listing: JobListing, awaited: Sequence[CatalogEntry]) -> li
         sentences.append(
             f"not collected: cancelled jobs. To collect or forget them, {_ask_for_name(cancelled)}"
         )
-    if searches := [entry for entry in listing.entries if entry.has_just_ended and entry.job not in followed]:
+    if searches := [
+        entry for entry in listing.entries if _may_have_news(entry) and entry.job not in followed
+    ]:
         sentences.append(
             f"not shown: other searches that have ended. For their hits, {_ask_for_name(searches)}"
         )

@@ -1,4 +1,4 @@
-"""One job, to read and to control. There is a class for each place that keeps jobs."""
+"""One job, to read and to control. Each `Kind` has a class, here or in `tracked_handles.py`."""
 
 from __future__ import annotations
 
@@ -6,32 +6,42 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from functools import partial
-from typing import TYPE_CHECKING
-
-from msgspec.structs import replace
+from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.api.catalog.listing import CatalogEntry
-from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
-from zlb.core.held_searches import is_held
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import JobId
 from zlb.core.job_summary import Attempt, JobAction, JobSummary
-from zlb.core.limits import NO_PROGRESS_NS, PRIORITY_DEFAULT
+from zlb.core.limits import PRIORITY_DEFAULT
 from zlb.jobs.folder import JobFolder
 from zlb.jobs.views.local_run import RunView
 from zlb.nodes.program_board import ProgramJob
-from zlb.protocols.tracker import commands, queries
-from zlb.protocols.tracker.commands import OPEN, Status
-from zlb.search.search_notes import SearchNote, SearchNotes
-from zlb.sent.held.keeper import SearchKeeper
-from zlb.tracker.lookup import Endpoints
+from zlb.protocols.tracker import queries
+from zlb.protocols.tracker.commands import Status
+from zlb.search.search_notes import SearchNote
 from zlb.wire.job_messages import AttemptFilter
 
 if TYPE_CHECKING:
+    from zlb.api.catalog.tracked_handles import TrackedHandle
+    from zlb.search.checkpoint_file import SearchCheckpoint
     from zlb.search.request import SearchRequest
-    from zlb.tracker.tracker_client import Trackers
 
 POLL_S = 0.5
+
+
+class JobDetails(NamedTuple):
+    """What `zlb status` shows. Only a search at the trackers has the fields after `may_retry`, and a `request`."""
+
+    entry: CatalogEntry
+    request: SearchRequest | None = None
+    may_retry: bool = False
+    """Whether `zlb retry` on this machine continues it."""
+    progress: SearchCheckpoint | None = None
+    """None if nothing is left to search."""
+    warnings: tuple[str, ...] = ()
+    unrepeated: int = 0
+    """See `JobEnded`."""
+    grant_ends_wall_ns: int = 0
 
 
 class JobHandle(ABC):
@@ -46,6 +56,13 @@ class JobHandle(ABC):
     @abstractmethod
     def read_entry(self) -> CatalogEntry:
         """Return its present state."""
+
+    def read_details(self) -> JobDetails:
+        return JobDetails(self.read_entry())
+
+    def identify(self) -> JobHandle:
+        """Return the handle of its kind, which only trackers can tell of another machine's search."""
+        return self
 
     @abstractmethod
     def control(self, action: JobAction) -> None: ...
@@ -81,7 +98,10 @@ class RunHandle(JobHandle):
     def read_entry(self) -> CatalogEntry:
         return describe_run(self.view.read_summary(), self.view.folder)
 
-    def may_retry(self) -> bool:
+    def read_details(self) -> JobDetails:
+        return JobDetails(self.read_entry(), may_retry=self._may_retry())
+
+    def _may_retry(self) -> bool:
         """Return whether it is a detached job of this machine that no other run has taken over."""
         folder = self.collectable
         if folder is None or not folder.read_record().checkpoint:
@@ -128,7 +148,7 @@ class RunHandle(JobHandle):
 
     def wait(self, deadline: float | None) -> JobSummary:
         """Return its summary when it has ended, or at the deadline. This collects nothing."""
-        while (summary := self.view.read_summary()).is_open and not _has_passed(deadline):
+        while (summary := self.view.read_summary()).is_open and not has_passed(deadline):
             time.sleep(POLL_S)
         return summary
 
@@ -192,149 +212,6 @@ def _skip_shown(attempts: list[Attempt], shown: set[tuple[int, int, bool]]) -> I
         if key not in shown:
             shown.add(key)
             yield attempt
-
-
-class TrackedHandle(JobHandle):
-    """A search at the trackers. `is_expected` says whether there is any sign that those trackers exist."""
-
-    def __init__(
-        self,
-        job: str,
-        trackers: Endpoints,
-        connect: Callable[[Endpoints], Trackers],
-        notes: SearchNotes,
-        is_expected: bool,
-        keeper: SearchKeeper,
-    ) -> None:
-        super().__init__(job)
-        self.keeper = keeper
-        """Of use only if it is a held search."""
-        self.trackers = trackers
-        self.connect = partial(connect, trackers)
-        self._notes = notes
-        self.is_expected = is_expected
-
-    def as_tracked(self) -> TrackedHandle:
-        return self
-
-    def read_entry(self) -> CatalogEntry:
-        line = self.connect().ask(queries.WatchJob(self.job, 0)).line
-        if line.status not in OPEN:
-            self._notes.mark_ended(self.job)
-        return CatalogEntry(line, is_tracked=True)
-
-    def add_wait_reason(self, entry: CatalogEntry) -> CatalogEntry:
-        """Return the entry with the reason why the search makes no progress. That takes a further connection."""
-        from zlb.search.wait_reasons import NO_COORDINATOR, ask_coordinator, explain_priority
-
-        line = entry.line
-        if is_held(line.kernel) and entry.is_open:
-            return CatalogEntry(replace(line, detail=self._explain_held(line)), is_tracked=True)
-        if line.status is not Status.RUNNING or line.elapsed_ns < NO_PROGRESS_NS:
-            return entry
-        trackers = self.connect()
-        why = ask_coordinator(trackers, line) if line.coordinator else NO_COORDINATOR
-        if not why:
-            return entry
-        why = explain_priority(trackers, line) or why
-        return CatalogEntry(replace(line, detail=why), is_tracked=True)
-
-    def _explain_held(self, line: queries.JobLine) -> str:
-        if line.status is Status.RUNNING:
-            return self.keeper.explain_wait(line)
-        return self._explain_old_trackers() or line.detail
-
-    def _explain_old_trackers(self) -> str:
-        from zlb.search.wait_reasons import explain_old_trackers
-
-        why = explain_old_trackers(self.connect())
-        return why and f"it {why}"
-
-    def _is_held(self) -> bool:
-        return is_held(self.connect().ask(queries.DescribeJob(self.job)).kernel)
-
-    def fetch_request(self) -> SearchRequest:
-        """Return the search as it was submitted."""
-        from zlb.search.tracked_search import fetch_request
-
-        return fetch_request(self.connect(), self.job)
-
-    def await_request(self, deadline: float | None, say: Callable[[str], None]) -> SearchRequest:
-        """The same, but wait for trackers that are down. Raise `ZlbError` (TIMEOUT) at the deadline."""
-        trackers = self.connect()
-        said = ""
-        is_too_late = None
-        while True:
-            try:
-                with trackers.giving_up_when(is_too_late):
-                    return self.fetch_request()
-            except ZlbError as error:
-                if not (self.is_expected and is_outage(trackers, error)):
-                    raise
-                if _has_passed(deadline):
-                    raise ZlbError(f"{error}; the time is up", ExitCode.TIMEOUT) from None
-                if str(error) != said:
-                    said = str(error)
-                    way_out = ""
-                    if self._notes.has_open(self.job):
-                        way_out = f" If it is gone for good: zlb forget {self.job}"
-                    say(f"{error}. Waiting for it.{way_out}")
-            # Not for the first request: a short timeout must not make healthy trackers look silent.
-            is_too_late = partial(_has_passed, deadline)
-            time.sleep(POLL_S)
-
-    def control(self, action: JobAction) -> None:
-        match action:
-            case "cancel":
-                self.connect().cancel(self.job)
-                self._notes.mark_ended(self.job)
-                if self._is_held():
-                    self.keeper.release()
-            case "pause":
-                self.connect().tell(commands.Steer(self.job, Status.PAUSED), once=True)
-            case "resume":
-                if self._is_held() and (why := self._explain_old_trackers()):
-                    raise ZlbError(f"{self.job} stays paused, because {why}", ExitCode.FAILED)
-                self.connect().tell(commands.Steer(self.job, Status.RUNNING), once=True)
-            case "retry":
-                self._retry()
-            case "forget":
-                self._forget()
-
-    def prioritise(self, priority: int) -> None:
-        if self._is_held():
-            why = "peers share their slots equally among calls. To let others go first, use zlb pause"
-            raise ZlbError(
-                f"{self.job} has no priority, because its slices are calls, and {why}", ExitCode.USAGE
-            )
-        self.connect().tell(commands.Prioritise(self.job, priority), once=True)
-
-    def _retry(self) -> None:
-        try:
-            entry = self.read_entry()
-            is_retried = entry.is_open and is_held(entry.line.kernel)
-        except ZlbError as error:
-            is_retried = self.keeper.find_folder() is not None  # a grant can be renewed without the trackers
-            if not is_retried:
-                raise ZlbError(f"the search {self.job} cannot be retried: {error}", ExitCode.USAGE) from None
-        if not is_retried:
-            why = "which repeats failed work by itself: submit it again"
-            raise ZlbError(f"{self.job} is a search, {why}", ExitCode.USAGE)
-        self.keeper.retry()
-
-    def _forget(self) -> None:
-        """Stop expecting a search whose trackers are gone. While they answer, it is theirs to drop."""
-        if not self._notes.has_open(self.job):
-            why = "which drop the oldest jobs by themselves"
-            raise ZlbError(f"{self.job} is a job at the trackers, {why}", ExitCode.USAGE)
-        try:
-            is_open = self.read_entry().is_open
-        except ZlbError:  # they are gone, or no longer have it
-            is_open = False
-        if is_open:
-            raise ZlbError(f"{self.job} is open: end it with zlb cancel {self.job}", ExitCode.USAGE)
-        self.keeper.give_up()
-        self._notes.remove(self.job)
 
 
 class DirectHandle(JobHandle):
@@ -402,12 +279,5 @@ def describe_note(note: SearchNote) -> CatalogEntry:
     return CatalogEntry(line, is_tracked=bool(note.trackers), is_stale=bool(note.trackers))
 
 
-def is_outage(trackers: Trackers, error: ZlbError) -> bool:
-    """Return whether waiting may help: the trackers are down or lack a majority, and have not refused us."""
-    if error.exit_code is not ExitCode.UNREACHABLE or trackers.is_denied:
-        return False
-    return isinstance(error, NobodyAnswers) or trackers.linked
-
-
-def _has_passed(deadline: float | None) -> bool:
+def has_passed(deadline: float | None) -> bool:
     return deadline is not None and time.monotonic() >= deadline

@@ -3,13 +3,36 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from enum import Enum, auto
 from typing import Literal, NamedTuple
 
+from msgspec import structs
+
 from zlb.core.errors import ZlbError
+from zlb.core.held_searches import is_held
 from zlb.core.job_summary import JobSummary
 from zlb.protocols.tracker.commands import OPEN
 from zlb.protocols.tracker.queries import JobLine
+from zlb.sent.held.keeper import Obstacle
+
+
+class Kind(Enum):
+    """The kinds of job. `docs/reference/jobs.md` says which commands each takes."""
+
+    RUN = auto()
+    """A map or `zlb run`: `RunHandle`."""
+    DIRECT_SEARCH = auto()
+    """A search that its own process coordinates: `DirectHandle`."""
+    TRACKED_SEARCH = auto()
+    """A search at the trackers whose kernel the peers have: `TrackedHandle`."""
+    HELD_SEARCH = auto()
+    """A search at the trackers whose kernel only its keeper has: `HeldHandle`."""
+
+
+def find_search_kind(kernel: str) -> Kind:
+    """Return the kind of a search at the trackers. They store nothing else that tells."""
+    return Kind.HELD_SEARCH if is_held(kernel) else Kind.TRACKED_SEARCH
 
 
 @dataclass(frozen=True)
@@ -31,6 +54,20 @@ class CatalogEntry:
     """Whether it is a detached run of this machine that has, or will have, results which are not here yet."""
     directory: str = ""
     """Where this machine has submitted it, if it is a detached run. Only `zlb wait` looks that up."""
+    unread_in: str = ""
+    """Where this machine has detached it, if it is a search that has ended, and whose hits nobody has read since."""
+    is_stopped: bool = False
+    """Whether it is a held search that is open, but goes on only if somebody acts."""
+
+    @property
+    def kind(self) -> Kind:
+        if self.summary is not None:
+            return Kind.RUN
+        return find_search_kind(self.line.kernel) if self.is_tracked else Kind.DIRECT_SEARCH
+
+    def with_obstacle(self, obstacle: Obstacle) -> CatalogEntry:
+        line = structs.replace(self.line, detail=obstacle.reason)
+        return replace(self, line=line, is_stopped=obstacle.is_stop)
 
     @property
     def job(self) -> str:

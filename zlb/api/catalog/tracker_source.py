@@ -13,8 +13,9 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from zlb.api.catalog.handles import TrackedHandle, describe_note, is_outage
+from zlb.api.catalog.handles import describe_note
 from zlb.api.catalog.listing import CatalogEntry, JobListing, Silence
+from zlb.api.catalog.tracked_handles import TrackedHandle, is_outage
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.membership.own_nodes import identify_grid
@@ -81,7 +82,8 @@ class TrackerSource:
     def find(self, job: str, note: SearchNote | None, keeper: SearchKeeper) -> TrackedHandle:
         endpoints = self._locate(note) if note else self.usual
         is_expected = note is not None or bool(self.found.own or self.find_running())
-        return TrackedHandle(job, endpoints, self.connect, self._notes, is_expected, keeper)
+        handle = TrackedHandle(job, endpoints, self.connect, self._notes, is_expected, keeper)
+        return handle.identify(note.kernel) if note else handle
 
     def list_jobs(self, notes: Sequence[SearchNote]) -> JobListing:
         """`notes` are those of open searches at trackers. They must be read before the trackers are asked."""
@@ -139,12 +141,14 @@ class TrackerSource:
             self._notes.mark_ended(job)
         # Other members use a grid's trackers, and other accounts may use those that we have merely found.
         is_shared = not self._named or bool(identify_grid(self._state_dir))
+        unread = self._notes.list_unread()
         return [
             CatalogEntry(
                 line,
                 is_own=self._notes.is_own(line.job) or not is_shared,
                 is_tracked=True,
                 has_just_ended=line.job in ended,
+                unread_in="" if is_open[line.job] else unread.get(line.job, ""),
             )
             for line in lines
         ]

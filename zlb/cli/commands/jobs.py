@@ -157,24 +157,16 @@ def _watch_peers(entries: Endpoints) -> list[PeerWatched]:
 @shared.tracker_question_options(AT, "One JSON object.")
 def status(job: str | None, tracker: Endpoints, json: bool) -> None:
     """Show the details of a job. JOB defaults to the only open job, or the newest if none is open."""
-    from zlb.api.catalog.handles import RunHandle, TrackedHandle
-    from zlb.cli.output import tables
+    from zlb.cli.output import search_status, tables
     from zlb.cli.output.run_status import list_status_lines
 
     with open_catalog() as catalog:
-        handle = catalog.find(job)
-        if isinstance(handle, TrackedHandle):
-            request = handle.fetch_request()
-            entry = handle.add_wait_reason(handle.read_entry())
+        details = catalog.find(job).read_details()
+        entry = details.entry
+        if entry.summary is None:
+            _echo([search_status.format_json(details)] if json else search_status.list_lines(details))
         else:
-            request = None
-            entry = handle.read_entry()
-        if json:
-            click.echo(tables.entry_json(entry, request))
-        elif isinstance(handle, RunHandle):
-            _echo(list_status_lines(entry, may_retry=handle.may_retry()))
-        else:
-            _echo(tables.job_lines(entry.line, request))
+            _echo([tables.entry_json(entry)] if json else list_status_lines(entry, details.may_retry))
 
 
 @shared.command("wait")
@@ -210,7 +202,7 @@ def wait(
     """Follow a job to its end. Print the hits of a search, or collect the output and files of a detached job.
 
     Without JOB, collect the jobs that you detached in this directory, or else those of all directories. If there are
-    none, follow the only open job, or the newest. A search that has ended may need its JOB. Ctrl-C leaves the jobs
+    none, follow the only open job, or the newest, and name other searches with unread hits. Ctrl-C leaves the jobs
     running.
     """
     if takes_all and job is not None:
@@ -259,14 +251,13 @@ def _follow(ctx: click.Context, handle: JobHandle, deadline: float | None) -> Ex
     if isinstance(handle, RunHandle):
         return _collect(ctx, handle, True, deadline)
     from zlb.cli.commands import tracked_job
-    from zlb.search.tracked_search import TrackedSearch
 
     search = handle.as_tracked()
     request = search.await_request(deadline, partial(shared.complain, ctx))
     if deadline is not None:
         request = request._replace(timeout_ns=max(0, round((deadline - time.monotonic()) * SECOND)))
     output = OutputOptions(*(ctx.params[name] for name in ("json", "progress", "quiet", "verbose")))
-    return tracked_job.wait(TrackedSearch(request, search.connect(), search.keeper.explain_wait), output)
+    return tracked_job.wait(search.identify(request.job.kernel).open_search(request), output)
 
 
 def _collect(ctx: click.Context, run: RunHandle, waits: bool, deadline: float | None) -> ExitCode:
@@ -311,12 +302,11 @@ def result(
                 raise click.UsageError("only a search has a certificate")
             ctx.exit(_collect(ctx, handle, False, None))
         from zlb.cli.commands import tracked_job
-        from zlb.search.tracked_search import TrackedSearch
 
         search = handle.as_tracked()
         request = search.fetch_request()._replace(certificate=certificate)
         output = OutputOptions(json, "none", quiet, verbose)
-        ctx.exit(tracked_job.show_result(TrackedSearch(request, search.connect()), output))
+        ctx.exit(tracked_job.show_result(search.open_search(request), output))
 
 
 @shared.command("cancel")
@@ -356,7 +346,7 @@ def priority(job: str, priority: int, tracker: Endpoints, json: bool) -> None:
     Only searches have a priority. Maps and commands share the slots equally.
     """
     with open_catalog() as catalog:
-        handle = catalog.find(job, "steer")
+        handle = catalog.find(job, "steer").identify()
         handle.prioritise(priority)
         _confirm(handle, f"has priority {priority}", json)
 
@@ -445,11 +435,22 @@ def control(job: str | None, action: JobAction, json: bool) -> None:
         handle = catalog.find(job, action if action == "retry" or action == "forget" else "steer")
         if action == "forget" and is_interactive():
             _confirm_loss(handle)
+        if action != "forget":  # which is for searches whose trackers are gone
+            handle = _identify(handle, action)
         handle.control(action)
         if json and action == "forget":
             click.echo(shared.as_json({"event": "forgotten", "job": handle.job}))
         else:
             _confirm(handle, f"is {DONE[action]}", json)
+
+
+def _identify(handle: JobHandle, action: JobAction) -> JobHandle:
+    try:
+        return handle.identify()
+    except ZlbError as error:
+        if action != "retry":
+            raise
+        raise ZlbError(f"the search {handle.job} cannot be retried: {error}", ExitCode.USAGE) from None
 
 
 def move(job: str | None, keeper: str, json: bool) -> None:
@@ -517,6 +518,6 @@ def _only_seems_to_run(entry: CatalogEntry) -> bool:
     """Return whether its detail explains why a running job may not be moving."""
     if entry.line.status != "running" or not entry.line.detail:
         return False
-    if entry.is_tracked or entry.is_stale:  # the details of a search at the trackers are routine
-        return False
+    if entry.is_tracked or entry.is_stale:  # other details of a search at the trackers are routine
+        return entry.is_stopped
     return not (entry.summary and entry.summary.is_queued)

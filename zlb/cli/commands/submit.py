@@ -346,7 +346,10 @@ def _search(request: SearchRequest, flags: SubmitFlags) -> ExitCode:
 
 def _open_held(request: SearchRequest, flags: SubmitFlags) -> TrackedSearch:
     from zlb.api.kernel_machines import open_command_submission
+    from zlb.cli.options.kernel_files import locate_file_kernel
 
+    assert flags.algo is not None
+    request = request.with_options(kernel_file=locate_file_kernel(flags.algo))
     is_chosen = "verify" in flags.typed | flags.from_environment
     return open_command_submission(
         request, request.options.verify_text if is_chosen else None, flags.volunteers
@@ -371,7 +374,7 @@ def _show_direct(search: DirectSearch, output: shared.OutputOptions) -> ExitCode
                 return error.exit_code
             raise
         code = report.finish(search, ended)
-    _settle_checkpoint(checkpoint, ended, output, search.request.target)
+    _settle_checkpoint(checkpoint, ended, output, search.request)
     return _find_engine_failure(search.request.target, ended) or code
 
 
@@ -384,18 +387,21 @@ def _find_engine_failure(target: GridTarget, ended: JobEnded) -> ExitCode | None
 
 
 def _settle_checkpoint(
-    checkpoint: SearchCheckpoint, ended: JobEnded, output: shared.OutputOptions, target: GridTarget
+    checkpoint: SearchCheckpoint, ended: JobEnded, output: shared.OutputOptions, request: SearchRequest
 ) -> None:
-    """Say how to continue an interrupted search, or clean up after a finished one."""
+    """Say how to continue a search that has ended early, or clean up after a finished one."""
     ctx = click.get_current_context()
     if ended.status in ("found", "complete", "exhausted"):
         checkpoint.delete_if_automatic(ctx.params["state_dir"])
         return
-    can_resume = ended.status == "cancelled" or _find_engine_failure(target, ended)
-    if can_resume and not output.quiet:
-        from zlb.cli.output.resume_command import print_resumption
+    from zlb.cli.output.resume_command import is_worth_continuing, print_resumption
 
-        print_resumption(checkpoint, ended.hits)
+    has_lost_engine = _find_engine_failure(request.target, ended) is not None
+    may_edit_kernel = ended.status == "failed" and request.has_users_kernel and not has_lost_engine
+    if output.quiet or (may_edit_kernel and request.words is not None):  # a word list has no --range
+        return
+    if has_lost_engine or is_worth_continuing(ended):
+        print_resumption(checkpoint, ended.hits, may_edit_kernel)
 
 
 def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCode:
@@ -466,7 +472,7 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
             with _report_file_errors(flags):
                 ended = search(report.on_event, stop)
             report.end(ended)
-    _settle_checkpoint(search.checkpoint, ended, flags.output, target)
+    _settle_checkpoint(search.checkpoint, ended, flags.output, request)
     return _find_engine_failure(target, ended) or exit_code(ended)
 
 

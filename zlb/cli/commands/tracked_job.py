@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+import click
+
 from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.commands.tracker_connection import report_delays
 from zlb.cli.options.command import OutputOptions, log_lines
 from zlb.cli.options.invocation import suggest
 from zlb.cli.output.job_report import Report, open_report
-from zlb.cli.output.resume_command import print_resumption
+from zlb.cli.output.resume_command import is_worth_continuing, print_resumption
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import INTERRUPTED, TIMEOUT, JobEnded
@@ -34,6 +36,8 @@ def submit(search: TrackedSearch, output: OutputOptions, detach: bool) -> ExitCo
     with State(target.state_dir, target.trackers) as state, open_report(request, output) as report:
         with _leave_on_signals(search, report):
             _submit(search)
+            if detach:
+                search.detach()
             if detach and not output.json:  # before anything else can fail: the job is durable now
                 report.screen.write(job)
             for line in search.confirm_start():
@@ -64,8 +68,8 @@ def submit(search: TrackedSearch, output: OutputOptions, detach: bool) -> ExitCo
                 return _leave(search, report)
             ended = ended or _cancel(search, report)
         code = report.finish(search, ended)
-    if search.left and ended.status == "cancelled" and not output.quiet:
-        print_resumption(search.fetch_checkpoint(), ended.hits)
+    if report.progress and is_worth_continuing(ended) and not output.quiet:
+        print_resumption(report.progress, ended.hits, ended.status == "failed" and request.has_users_kernel)
     return code
 
 
@@ -75,7 +79,7 @@ def wait(search: TrackedSearch, output: OutputOptions) -> ExitCode:
         with _leave_on_signals(search, report):
             report.accept(search.count_peers() or 0)
             ended = search.follow(report.on_event)
-        return _leave(search, report) if ended is None else report.finish(search, ended)
+        return _leave(search, report) if ended is None else _finish(search, report, ended, output)
 
 
 def show_result(search: TrackedSearch, output: OutputOptions) -> ExitCode:
@@ -85,7 +89,7 @@ def show_result(search: TrackedSearch, output: OutputOptions) -> ExitCode:
             report.accept(search.count_peers() or 0)
             ended = search.poll(report.on_event)
         if ended is not None:
-            return report.finish(search, ended)
+            return _finish(search, report, ended, output)
         line = search.line
         assert line is not None
         so_far = (
@@ -93,6 +97,17 @@ def show_result(search: TrackedSearch, output: OutputOptions) -> ExitCode:
         )
         report.screen.say(f"{search.request.title} has not ended, it is {line.status.value}: {so_far}")
         return ExitCode.TIMEOUT
+
+
+def _finish(search: TrackedSearch, report: Report, ended: JobEnded, output: OutputOptions) -> ExitCode:
+    """The lines bypass the screen, which would shorten the keys in endpoints."""
+    code = report.finish(search, ended)
+    if report.progress and not output.quiet:
+        from zlb.cli.output.continuation import describe_continuation
+
+        for line in describe_continuation(search.request, report.progress, ended.hits):
+            click.echo(line, err=True)
+    return code
 
 
 @contextmanager

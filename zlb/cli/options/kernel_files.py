@@ -35,6 +35,11 @@ def load_file_kernel(algo: str) -> Kernel | None:
     return kernel
 
 
+def locate_file_kernel(algo: str) -> str:
+    """Return an `--algo` that names the same kernel from any directory."""
+    return str(Path(algo).expanduser().absolute())
+
+
 def _compile_file(path: Path, shown: str) -> CodeType:
     try:
         return compile(path.read_bytes(), path, "exec", dont_inherit=True)

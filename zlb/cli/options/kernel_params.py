@@ -97,6 +97,17 @@ def write_params(params: Mapping[str, object]) -> dict[str, str]:
     return {name: _write_value(value) for name, value in params.items()}
 
 
+def write_exact_param(name: str, value: object) -> str:
+    """Return the `NAME=VALUE` that `--param` reads as this very value. Raise `ValueError` if there is none."""
+    text = _write_value(value)
+    if isinstance(value, str) and not re.fullmatch(r"[A-Za-z][\w .,/-]*", value):
+        text = _JSON + json.dumps(value)
+    read = ParamType().parse(f"{name}={text}")
+    if (read.name, repr(read.value)) != (name, repr(value)):
+        raise ValueError(f"{name} would be read differently")
+    return f"{name}={text}"
+
+
 def show_params(params: Mapping[str, object]) -> list[str]:
     """`NAME=VALUE` for people: a line each, shortened if long, nothing in it that a terminal would obey."""
     lines = []

@@ -16,6 +16,7 @@ from zlb.cli.options.command import OutputOptions, flag, shared_flag
 from zlb.cli.options.hash_on import hash_on_option
 from zlb.cli.options.kernel_params import Given, ParamType
 from zlb.cli.options.puzzle_examples import print_examples
+from zlb.cli.options.range_files import RangesType, join_ranges
 from zlb.cli.options.simd import simd_option
 from zlb.cli.options.typed_puzzle import TypedPuzzleType
 from zlb.core.config import Method, Scheme, SearchOptions
@@ -89,10 +90,11 @@ class SubmitFlags(shared.Flags):
     )
     range: tuple[Span, ...] = flag(
         "-r",
-        type=types.RangeType(),
+        type=RangesType(),
         multiple=True,
+        callback=join_ranges,
         show_default="0:2**32, or all strings of a --mask or padded --encoding",
-        help="A:B is A up to B - 1; also A:+N and :B, with 2**32, 2^32, 1e6, 4Gi, 0xff. Repeatable.",
+        help="A:B is A up to B - 1; also A:+N, :B and @FILE, with 2**32, 1e6, 4Gi, 0xff. Repeatable.",
     )
     difficulty: int | None = flag(
         "-d",

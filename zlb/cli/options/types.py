@@ -11,9 +11,9 @@ import click
 from click.shell_completion import CompletionItem
 
 from zlb.core import endpoints
-from zlb.core.ids import Endpoint, NodeId, Span
+from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import GRID_NAME_MAX, MS, SECOND, SLOTS_MAX
-from zlb.core.range_syntax import RangeError, parse_integer, parse_range
+from zlb.core.range_syntax import RangeError, parse_integer
 from zlb.drivers.lending import DAY_MINUTES, QuietHours
 from zlb.drivers.system import require_posix
 
@@ -76,15 +76,6 @@ class TextType(click.ParamType[T]):
             self.fail(point_out(error), param, ctx)
         except ValueError as error:
             self.fail(str(error), param, ctx)
-
-
-class RangeType(TextType[Span]):
-    """`A:B`, `A:+N` or `:B`, see `zlb.core.range_syntax`."""
-
-    name = "spec"
-
-    def parse(self, text: str) -> Span:
-        return parse_range(text)
 
 
 class EngineType(TextType[object]):

@@ -13,7 +13,7 @@ from zlb.cli.options.invocation import suggest
 from zlb.cli.output.screen import Screen, open_screen
 from zlb.cli.output.terminal import highlight
 from zlb.core import humanize
-from zlb.core.errors import ExitCode
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import (
     SILENT,
     EndpointSilent,
@@ -34,7 +34,7 @@ from zlb.core.events import (
     WorkerAccused,
     WorkerView,
 )
-from zlb.core.ids import NodeId
+from zlb.core.ids import NodeId, Span
 from zlb.core.limits import SECOND
 from zlb.core.work import Hit, StopRule, is_named_task
 from zlb.protocols.search.verification.credit import split
@@ -45,7 +45,7 @@ from zlb.wire import values
 from zlb.wire.puzzle_support import NEEDS_UPGRADE, is_extended_puzzle
 
 if TYPE_CHECKING:
-    pass
+    from zlb.search.checkpoint_file import SearchCheckpoint
 
 RANGE_ENDED = "exhausted", "complete"
 """The outcomes that a wider range could have changed."""
@@ -136,7 +136,7 @@ class TextResults:
     def on_accused(self, event: WorkerAccused) -> None:
         pass
 
-    def on_ended(self, event: JobEnded) -> None:
+    def on_ended(self, event: JobEnded, remaining: Sequence[Span] | None) -> None:
         pass
 
 
@@ -202,7 +202,7 @@ class JsonResults(TextResults):
             "progress", fields | ({"peers": len(event.workers)} if self.request.names_workers else {})
         )
 
-    def on_ended(self, event: JobEnded) -> None:
+    def on_ended(self, event: JobEnded, remaining: Sequence[Span] | None) -> None:
         fields: dict[str, object] = {"status": event.outcome}
         if event.outcome == "failed":
             fields["detail"] = event.detail
@@ -212,6 +212,10 @@ class JsonResults(TextResults):
         fields["credit"] = [describe_credit(view, parts) for view in event.workers if view.credit]
         if event.outcome in RANGE_ENDED and (left_out := find_left_out(self.request)):
             fields["omitted"] = str(left_out.candidates)
+        if remaining is not None:
+            fields["remaining"] = [[str(start), str(stop)] for start, stop in remaining]
+        if event.unrepeated:
+            fields["unrepeated"] = str(event.unrepeated)
         self._write("done", fields)
 
     def on_accused(self, event: WorkerAccused) -> None:
@@ -247,6 +251,8 @@ class Report:
         self._accepted = False
         self._is_over = False
         self._waits = ""
+        self.progress: SearchCheckpoint | None = None
+        """Set by `finish` if the job has ended early."""
 
     def on_event(self, event: Event) -> None:
         match event:
@@ -332,7 +338,9 @@ class Report:
         """The summary, after everything else."""
         self.screen.close()
         self.accept(len(self._neighbours))
-        self._results.on_ended(ended)
+        self._results.on_ended(ended, self.progress.remaining if self.progress else None)
+        if ended.unrepeated:
+            self.screen.say(f"warning: {humanize.unrepeated(ended.unrepeated)}")
         if not self._quiet:
             for line in summarise(self._request, ended):
                 self.screen.say(line)
@@ -341,6 +349,11 @@ class Report:
 
     def finish(self, search: OpenSearch, ended: JobEnded) -> ExitCode:
         """Print the summary, and then write the certificate, whose failure must not hide the result."""
+        if ended.has_ended_early:
+            try:
+                self.progress = search.fetch_checkpoint()
+            except ZlbError as error:
+                self.screen.say(f"warning: the remaining ranges are unknown: {error}")
         self.end(ended)
         if search.request.certificate is not None:
             search.write_certificate(ended)

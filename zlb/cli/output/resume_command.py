@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
 import itertools
+from collections.abc import Sequence
 from pathlib import Path
 
 import click
@@ -10,26 +12,37 @@ from click.core import ParameterSource
 
 from zlb.cli.options.command import RAW_VALUES
 from zlb.cli.options.invocation import spell_option, suggest
+from zlb.core.events import JobEnded
+from zlb.core.ids import Span
 from zlb.core.limits import RESUME_RANGES_MAX
 from zlb.core.work import StopRule
+from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.shell import is_portable, with_variables
-from zlb.search.checkpoint_file import CheckpointError, SearchCheckpoint
+from zlb.search.checkpoint_file import CheckpointError, SearchCheckpoint, make_automatic_folder
 
 
-def print_resumption(checkpoint: SearchCheckpoint, hits: int) -> None:
+def is_worth_continuing(ended: JobEnded) -> bool:
+    """After a failure at the very start, the command to continue would be the one that was just typed."""
+    return ended.status == "cancelled" or (ended.status == "failed" and ended.done > 0)
+
+
+def print_resumption(checkpoint: SearchCheckpoint, hits: int, may_edit_kernel: bool = False) -> None:
     """The line bypasses the screen, which would shorten the keys in endpoints."""
-    if line := describe_resumption(click.get_current_context(), checkpoint, hits):
+    if line := describe_resumption(click.get_current_context(), checkpoint, hits, may_edit_kernel):
         click.echo(line, err=True)
 
 
-def describe_resumption(ctx: click.Context, checkpoint: SearchCheckpoint, hits: int) -> str:
+def describe_resumption(
+    ctx: click.Context, checkpoint: SearchCheckpoint, hits: int, may_edit_kernel: bool
+) -> str:
     """Return a line with the command that continues after `hits` were printed; empty if nothing is left.
 
-    If `--range` cannot express what is left, save a checkpoint in the state directory and name that.
+    If `--range` cannot express what is left, save a checkpoint in the state directory and name that. But if the
+    user `may_edit_kernel` first, a checkpoint would be refused as that of another search.
     """
     job, remaining = checkpoint.job, checkpoint.remaining
     changes: dict[str, object] = {}
-    if checkpoint.path is not None:
+    if checkpoint.path is not None and not may_edit_kernel:
         return f"to continue: {_rebuild_command(ctx, changes)}"
     if not remaining:
         return ""
@@ -39,7 +52,7 @@ def describe_resumption(ctx: click.Context, checkpoint: SearchCheckpoint, hits: 
         name for name in ("tracker", "priority", "deadline") if ctx.params[name] not in (None, ())
     ]
     prefers_file = len(remaining) > RESUME_RANGES_MAX and not tracker_options  # they exclude --checkpoint
-    if checkpoint.has_all_hits and (needs_file or prefers_file):
+    if checkpoint.has_all_hits and (needs_file or prefers_file) and not may_edit_kernel:
         try:
             checkpoint.save_automatically(ctx.params["state_dir"])
         except (CheckpointError, OSError) as error:
@@ -50,12 +63,29 @@ def describe_resumption(ctx: click.Context, checkpoint: SearchCheckpoint, hits: 
     elif needs_file:
         return "with this many hits, the search can only be continued if it has a --checkpoint"
     else:
-        changes["range"] = [f"{start}:{stop}" for start, stop in remaining]
+        changes["range"] = spell_ranges(ctx.params["state_dir"], job.id, remaining)
         if job.rule is StopRule.COUNT:
             changes["count"] = job.hits_wanted - hits
-        if ctx.params["certificate"] is not None:  # it covers the first part and must not be overwritten
-            changes["certificate"] = _find_unused_name(ctx.params["certificate"])
+        for name in "certificate", "checkpoint":  # each covers the first part, and must not be overwritten
+            if ctx.params[name] is not None:
+                changes[name] = _find_unused_name(ctx.params[name])
     return f"to continue: {_rebuild_command(ctx, changes)}"
+
+
+def spell_ranges(state_dir: Path, job: str, spans: Sequence[Span]) -> list[str]:
+    """Return the values of `--range`. Many go into a file in the state directory, if that can be written."""
+    texts = [f"{start}:{stop}" for start, stop in spans]
+    if len(texts) <= RESUME_RANGES_MAX:
+        return texts
+    content = "".join(f"{text}\n" for text in texts).encode()
+    # An open job has other ranges each time, and the command of each must stay valid. Clients choose ids freely.
+    name = f"{hashlib.sha256(job.encode() + content).hexdigest()[:16]}.ranges"
+    try:
+        path = make_automatic_folder(state_dir) / name
+        replace_file(path, content, 0o600)
+    except OSError:  # the command is only longer then
+        return texts
+    return [f"@{path.absolute()}"]
 
 
 def _find_unused_name(path: Path) -> Path:

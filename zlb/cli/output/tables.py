@@ -5,12 +5,11 @@ from __future__ import annotations
 import time
 from collections.abc import Container, Mapping, Sequence
 
-from zlb.api.catalog.listing import CatalogEntry
-from zlb.api.status_fields import format_submitted, job_fields, roster_fields, summary_fields
+from zlb.api.catalog.listing import CatalogEntry, Kind
+from zlb.api.status_fields import job_fields, roster_fields, summary_fields
 from zlb.cli.options.command import as_json
-from zlb.cli.output.dry_run import kernel_rows, seen_fields, stop_words
+from zlb.cli.output.dry_run import seen_fields
 from zlb.core import humanize
-from zlb.core.held_searches import is_held
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
 from zlb.core.machine_names import name_nodes
@@ -18,9 +17,7 @@ from zlb.core.work import find_task_name
 from zlb.nodes.observer import PeerWatched
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.search.verification.credit import MILLION, split
-from zlb.protocols.tracker.commands import OPEN
 from zlb.protocols.tracker.queries import CreditLine, JobLine, PeerLine
-from zlb.search.request import SearchRequest
 
 JOB_HEAD = ("JOB", "STATUS", "DONE", "HITS", "PRIORITY", "MACHINE", "SUBMITTED", "NAME")
 DISPENSABLE = ("PRIORITY", "MACHINE", "HITS", "SUBMITTED")
@@ -29,6 +26,7 @@ NAME_WIDTH_MIN = 18
 PEER_HEAD = ("PEER", "SLOTS", "RATE", "LOAD", "ROUND TRIP", "MEMBER FOR", "ENDPOINT", "COORDINATES")
 CREDIT_HEAD = ("PEER", "INTEGERS", "REWARD")
 NOTHING = "-"
+STOPPED = "stopped"
 Row = tuple[str, ...]
 
 
@@ -56,7 +54,7 @@ def _job_row(entry: CatalogEntry) -> tuple[str, ...]:
     line = entry.line
     done = humanize.share(line.done, line.size) if line.size else humanize.number(line.done)
     hits = humanize.number(line.hits) if entry.summary is None or entry.summary.progress.search else ""
-    priority = str(line.priority) if entry.is_tracked and not is_held(line.kernel) else ""
+    priority = str(line.priority) if entry.kind is Kind.TRACKED_SEARCH else ""
     if entry.is_stale and entry.is_tracked:  # only the trackers know these
         done = hits = priority = ""
     machine = humanize.text(humanize.shorten(line.coordinator))
@@ -77,6 +75,8 @@ def _describe_status(entry: CatalogEntry) -> str:
     words = [entry.line.status.value]
     if entry.summary and entry.summary.is_queued:
         words = ["queued"]
+    if entry.is_stopped:
+        words = [STOPPED]
     if entry.is_stale and entry.is_open:
         words = ["no answer"]
     if failed and entry.line.status == "failed":
@@ -143,46 +143,6 @@ def _state(seen: PeerSeen | None, was_asked: bool) -> tuple[str, str, str]:
     return humanize.rate(load.total_rate), load.describe(), away
 
 
-def job_lines(line: JobLine, request: SearchRequest | None) -> list[str]:
-    """One search in full. Only a search at the trackers comes with its `request`."""
-    now_ns = time.time_ns()
-    hits = humanize.count(line.hits, "hit")
-    detail = f" ({humanize.text(line.detail)})" if line.detail else ""
-    priority = f", priority {line.priority}" if request and not is_held(line.kernel) else ""
-    rows = [
-        ("job", ", ".join(filter(None, [line.job, humanize.text(line.name)]))),
-        ("status", f"{line.status.value}{detail}{priority}"),
-    ]
-    if request is None:
-        rows.append(("kernel", humanize.text(line.kernel)))
-    else:
-        rows.append(("range", " and ".join(f"[{start}, {stop})" for start, stop in request.ranges)))
-        rows += kernel_rows(request)
-        rows.append(("stop", stop_words(request)))
-    done = f"{humanize.share(line.done, line.size)}: {line.done} of {line.size} integers, {hits}"
-    rows.append(("done", done))
-    if request is not None:
-        rows.append(("tested", f"{line.tested} integers, about {line.recomputed} of them twice"))
-    if request is not None and is_held(line.kernel):
-        rows.append(("keeper", humanize.text(request.options.keeper) or "unknown"))
-    elif request is not None and line.status in OPEN:
-        who = (
-            f"coordinated by {humanize.shorten(line.coordinator)}, epoch {line.epoch}"
-            if line.coordinator
-            else "nobody works on it yet"
-        )
-        rows.append(("peer", who))
-    if line.submitted_wall_ns:
-        age = humanize.seconds(_age_ns(line, now_ns) / SECOND)
-        rows.append(("age", f"{age}, submitted {format_submitted(line)}"))
-    if line.status not in OPEN:
-        rows.append(("took", humanize.seconds(line.elapsed_ns / SECOND)))
-    elif request is not None and request.options.within_ns:
-        left_s = (request.options.within_ns - line.elapsed_ns) / SECOND
-        rows.append(("fails", f"if not done within another {humanize.seconds(max(left_s, 0))}"))
-    return [f"{label:7} {text}" for label, text in rows]
-
-
 def credit_lines(lines: list[CreditLine], reward: int | None) -> list[str]:
     """A table: integers, and the part of a reward in per cent or in its units."""
     parts = split({NodeId(line.node): line.integers for line in lines}, reward or MILLION)
@@ -215,18 +175,15 @@ def credit_json(lines: list[CreditLine], reward: int | None) -> list[str]:
     return found
 
 
-def entry_json(entry: CatalogEntry, request: SearchRequest | None = None) -> str:
-    """A job as one JSON object; a search with what was asked for, if given."""
+def entry_json(entry: CatalogEntry) -> str:
+    return as_json(entry_fields(entry))
+
+
+def entry_fields(entry: CatalogEntry) -> dict[str, object]:
     if entry.summary is not None:
-        return as_json(summary_fields(entry.summary) | {"uncollected": entry.is_uncollected})
-    fields = job_fields(entry.line)
-    if request is not None:
-        fields["ranges"] = [[str(start), str(stop)] for start, stop in request.ranges]
-        if request.rolled is not None:
-            fields["versions"] = request.rolled
-        fields |= {"stop": request.job.rule.value, "hits_wanted": str(request.job.hits_wanted)}
-        fields["deadline_s"] = request.options.within_ns / SECOND if request.options.within_ns else None
-    return as_json(fields)
+        return summary_fields(entry.summary) | {"uncollected": entry.is_uncollected}
+    # Programs know no other status than "running" for a job that is open and not paused.
+    return job_fields(entry.line) | ({"stopped": True} if entry.is_stopped else {})
 
 
 def peer_json(line: PeerLine | PeerWatched, seen: PeerSeen | None) -> str:
@@ -237,8 +194,3 @@ def peer_json(line: PeerLine | PeerWatched, seen: PeerSeen | None) -> str:
     listed = PeerLine(line.node, line.endpoint, line.load.slots, 0, line.coordinates)
     known = {"member_s": None, "hashrate": line.load.total_rate, "load_s": line.load.left_ns / SECOND}
     return as_json(fields | roster_fields(listed) | known)
-
-
-def _age_ns(line: JobLine, now_ns: int) -> int:
-    """Since it was submitted, as far as two wall clocks agree."""
-    return max(now_ns - line.submitted_wall_ns, 0) if line.submitted_wall_ns else line.elapsed_ns

@@ -71,6 +71,8 @@ def find_current(
     if not written.is_open and written.retries == control.retries:
         return written
     current = replace(written, retries=control.retries)
+    if written.progress.is_held and control.grant is not None:
+        current = replace(current, grant_ends_wall_ns=control.grant.expires_wall_ns)
     if (
         written.is_open and written.progress.state == "cancelled"
     ):  # its runner has stopped, but the job has not
@@ -152,9 +154,13 @@ def _explain_no_retry(current: JobSummary, control: JobControl, grant: JobGrant 
     if control.is_expired:
         return f"the inputs of {job} were deleted 30 days after it was collected: submit it again"
     has_lost_grant = control.grant is not None and not (current.is_open and control.holds_grant)
-    if has_lost_grant and not _renews(control, grant):
-        return f"the grant of {job} has ended with it: only zlb retry on {current.submitter} signs a new one"
-    return ""
+    if not has_lost_grant or _renews(control, grant):
+        return ""
+    if current.progress.is_held:  # after weeks, its submitter may well be gone
+        return (
+            f"the grant of {job} has ended, and only its submitter ({current.submitter}) could sign a new one"
+        )
+    return f"the grant of {job} has ended with it: only zlb retry on {current.submitter} signs a new one"
 
 
 def apply_action(control: JobControl, action: JobAction, grant: JobGrant | None) -> JobControl:

@@ -43,7 +43,8 @@ OPEN = (Status.RUNNING, Status.PAUSED)
 CANCELLING = "cancelling"
 """The detail of a paused job whose last reports are being collected."""
 PARKED = "needs trackers of zlb 0.13.0"
-"""The detail of a held search that runs, but is stored as paused. Only older trackers show it. See `Steer.parking`."""
+"""The detail of a held search that runs, but is stored as paused. Only older trackers show it. See `Steer.parking`.
+Snapshots store this wording and `JobEntry.standing` compares it, so it must never change."""
 
 
 class Denied(StrEnum):

@@ -18,7 +18,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.grid_errors import JobFailed, Unreachable
 from zlb.core.held_searches import name_kernel
 from zlb.core.job_phase import Failed
-from zlb.core.limits import HITS_PER_JOB_MAX, NODE_ID_BYTES_MAX
+from zlb.core.limits import HITS_PER_JOB_MAX, NODE_ID_BYTES_MAX, TEXT_BYTES_MAX
 from zlb.jobs.stored.formats import RunRules
 from zlb.jobs.submitter.keeper_choice import refuse_search
 from zlb.jobs.submitter.submission import Submission
@@ -26,7 +26,6 @@ from zlb.jobs.views.lookup import JobFinder
 from zlb.maps.checkpoint.map_keys import MapCode
 from zlb.maps.plan import MapPlan, MapRequest
 from zlb.maps.work_kind import FUNCTIONS
-from zlb.membership.grid_membership import find_grid
 from zlb.membership.grid_target import GridTarget, find_grid_peers
 from zlb.protocols.tracker.commands import OPEN
 from zlb.protocols.tracker.queries import WatchJob
@@ -41,9 +40,9 @@ from zlb.sent.kernel_calls import SPOT_MISSES_SKIPPING, wrap_kernel
 START_S = 20.0
 """How long to wait for the keeper to begin. It may have to install a Python first."""
 POLL_S = 0.1
-NEEDS_GRID = (
-    "--detach with a kernel file needs a grid, also on one machine: "
-    "stop the peer and the tracker, run zlb grid create, which runs a peer, and start the tracker again"
+UNCHECKED = (
+    "nothing checks that volunteers search their integers, so one that skips them would hide hits. "
+    "To have two machines search everything, verify with quorum:2; to accept the risk, with none"
 )
 
 log = logging.getLogger("zlb")
@@ -69,6 +68,12 @@ class HeldSubmission(TrackedSearch):
         check_hit_limit(request)
         request = request._replace(job=request.job._replace(kernel=name_kernel(request.job.kernel)))
         request = request.with_options(verify=Method.NONE, copies=1, submitted_wall_ns=time.time_ns())
+        request = request.with_options(
+            call_verify=str(terms.options.verify or Method.NONE), uses_volunteers=terms.uses_volunteers
+        )
+        file = request.options.kernel_file
+        if len(file) > TEXT_BYTES_MAX or not file.isprintable():  # trackers could not store it
+            request = request.with_options(kernel_file="")
         super().__init__(prepare_for_trackers(request))
         self._target = _find_peers(request.target)
         finder = self.enter_context(closing(JobFinder(self._target.state_dir, self._target.endpoints)))
@@ -79,8 +84,6 @@ class HeldSubmission(TrackedSearch):
         self.trackers.list_peers()
         if why := explain_old_trackers(self.trackers):
             raise ZlbError(f"the search {why}", ExitCode.FAILED)
-        if find_grid(self._target.state_dir) is None:  # without keys, a peer answers for no job
-            raise ZlbError(NEEDS_GRID, ExitCode.USAGE)
         with ExitStack() as on_failure:
             on_failure.callback(self._keeper.give_up)
             self._store()
@@ -110,6 +113,8 @@ class HeldSubmission(TrackedSearch):
         program, options, check, uses_volunteers = self._terms
         if check.share:
             log.warning(SPOT_MISSES_SKIPPING)
+        if uses_volunteers and options.verify is None:
+            log.warning(UNCHECKED)
         kernel = wrap_kernel(request, check.is_active, lacks_modules=False)
         stored = MapRequest(MapPlan(), kernel, ((),), options._replace(timeout=None), _refuse_description)
         rules = RunRules.describe(stored.plan, uses_volunteers, check)

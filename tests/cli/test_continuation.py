@@ -1,0 +1,210 @@
+"""The line `to continue:` of searches at trackers. The test is their coordinator, and decides what is done."""
+
+import hashlib
+import json
+import random
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from tests.support.processes import Tracker, free_endpoints, read_hint, run_zlb, spawning
+from zlb.cli.options.kernel_params import ParamType, write_exact_param
+from zlb.core.interval_set import IntervalSet
+from zlb.core.limits import HITS_PER_CHECKPOINT_MAX, HITS_PER_JOB_MAX
+from zlb.protocols.tracker import commands, queries
+from zlb.protocols.tracker.commands import Accusation, Status, read_spans, write_spans
+from zlb.tracker.tracker_client import Trackers
+from zlb.wire import values
+
+pytestmark = pytest.mark.slow
+
+HEADER = "01000000" + "00" * 32 + "3b" * 32 + "29ab5f49ffff001d00000000"
+PUZZLES = [
+    ["-d", "30"],
+    [
+        "-d",
+        "30",
+        "--match",
+        "leading",
+        "--algo",
+        "md5",
+        "--prefix",
+        "text:0x it's $HOME",
+        "--suffix",
+        "hex:000a",
+    ],
+    ["--target", "00000000" + "ff" * 28],
+    ["--target", "00000000" + "ff" * 28, "--match", "leading"],
+    ["--nbits", "1d00ffff", "--times", "3", "--encoding", "u64be"],
+    ["--at-least", "fffffff", "--prefix", "grüß"],
+    ["--digest", "e7b0??...", "--mask", "?u?l-?d?d?d?d"],
+    ["--digest", "ab" * 20, "--algo", "md5", "--then", "hex,sha1", "--encoding", "[a-z]:1-5"],
+    ["--digest", "ab" * 32, "--digest", "cd" * 32, "--digest", "ef" * 32],
+    ["--header", HEADER],
+    ["--algo", "sleep", "--param", "seconds=json:0.001", "--param", "every=1000"],
+]
+RULES = [["--all"], ["--first"], ["--lowest"], ["--count", "5"]]
+OPTIONS = [
+    ["--name", "-a 'b'"],
+    ["--priority", "0"],
+    ["--deadline", "1h0.5s"],
+    ["--verify", "quorum:3"],
+    ["--chunk", "250ms"],
+    ["--certificate", "proof"],
+]
+
+
+class Coordinator:
+    """A tracker without peers, and what a peer would tell it."""
+
+    def __init__(self, endpoint, environment):
+        self.endpoint = endpoint
+        self.environment = environment
+        self.trackers = Trackers((endpoint,), state_dir=Path(environment["ZLB_STATE_DIR"]))
+
+    def zlb(self, command, *arguments, code=0):
+        answer = run_zlb((command, *arguments, "--tracker", self.endpoint), self.environment)
+        assert answer.code == code, answer.err
+        return answer
+
+    def submit(self, *arguments):
+        return self.zlb("submit", *arguments, "--detach").out.strip()
+
+    def fail(self, job, done, hits=(), **remarks):
+        self.trackers.tell(commands.Join("me", "", 1, 1))
+        epoch = self.trackers.ask(queries.WatchJob(job, 0)).line.epoch + 1
+        self.trackers.tell(commands.Assign(job, "me", epoch))
+        pairs = tuple((n, hashlib.sha256(b"%d" % n).digest()) for n in hits)
+        self.trackers.tell(commands.Checkpoint(job, epoch, write_spans(done), pairs, 0, 0, **remarks))
+        self.trackers.tell(commands.Finish(job, epoch, Status.FAILED, "an accident"))
+        self.trackers.tell(commands.Leave(("me",)))
+
+    def follow(self, said, code=0):
+        (command,) = read_hint(said)
+        answer = run_zlb(command, self.environment)
+        assert answer.code == code, answer.err
+        return answer
+
+    def describe(self, job):
+        return self.trackers.ask(queries.DescribeJob(job))
+
+
+@pytest.fixture(scope="module")
+def coordinator(environment, tmp_path_factory):
+    own = environment | {"ZLB_STATE_DIR": str(tmp_path_factory.mktemp("continued"))}
+    (endpoint,) = free_endpoints(1)
+    with spawning(own) as spawn:
+        spawn(Tracker, "zlb.cli.commands.tracker", "--listen", endpoint).wait_for("leads")
+        coordinator = Coordinator(endpoint, own)
+        with coordinator.trackers:
+            yield coordinator
+
+
+@pytest.mark.parametrize("seed", range(len(PUZZLES)))
+def test_the_new_job_is_the_old_one_without_what_is_done(coordinator, seed, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    rng = random.Random(seed)
+    rule = RULES[seed % len(RULES)]
+    options = [word for option in OPTIONS if rng.random() < 0.5 for word in option]
+    job = coordinator.submit(*PUZZLES[seed], *rule, *options, "-r", "10:5000", "-r", "6000:9000")
+    done = [(10, 1000), (2000, 3000), (8000, 9000)]
+    hits = [] if rule == ["--first"] else [2500, 4000]
+    coordinator.fail(job, done, hits)
+    left = [(1000, 2000), (3000, 4000), (4001, 5000), (6000, 8000)]
+    left = {
+        "--first": [(1000, 2000), (3000, 5000), (6000, 8000)],
+        "--lowest": [(1000, 2000), (2500, 2501)],
+    }.get(rule[0], left)
+
+    said = coordinator.zlb("status", job).out if seed % 2 else coordinator.zlb("wait", job, code=6).err
+    old, new = coordinator.describe(job), coordinator.describe(coordinator.follow(said).out.strip())
+    assert list(read_spans(new.spans)) == left
+    assert new.hits_wanted == (3 if rule[0] == "--count" else old.hits_wanted)
+    own = "job", "key", "spans", "hits_wanted", "submitted_wall_ns", "params"
+    assert replace(new, **{name: getattr(old, name) for name in own}) == old
+    assert values.unpack(new.params) == values.unpack(old.params)
+    remaining = coordinator.zlb("status", job, "--json").events[0]["remaining"]
+    assert remaining == [[str(start), str(stop)] for start, stop in left]
+
+
+def test_thousands_of_gaps_need_only_a_short_line(coordinator):
+    start = 10**18
+    job = coordinator.submit("-d", "60", "--all", "-r", f"{start}:+1G")
+    done = [(start + 1000 * gap, start + 1000 * gap + 500) for gap in range(4000)]
+    coordinator.fail(job, done)
+    left = IntervalSet([(start, start + 10**9)])
+    left.take_out(IntervalSet(done))
+    status = coordinator.zlb("status", job).out
+    rest = coordinator.follow(status).out.strip()
+    assert read_spans(coordinator.describe(rest).spans) == tuple(left)
+    assert len(status) + len(coordinator.zlb("status", rest).out) < 2000
+    assert coordinator.zlb("status", job, "--json").events[0]["continue"].count("--range") == 4000
+
+
+def test_rolled_versions_continue_from_a_checkpoint(coordinator, tmp_path):
+    search = "--header", HEADER, "--roll-version", "8", "-d", "4", "--all", "-r", ":50"
+    whole = run_zlb(("submit", *search, "--local", "1"), coordinator.environment).out.splitlines()
+    job = coordinator.submit(*search)
+    coordinator.fail(job, [])
+    rest = coordinator.follow(coordinator.zlb("status", job).out)
+    assert sorted(rest.out.splitlines()) == sorted(whole) != []
+
+
+def test_a_search_with_all_its_hits_has_no_rest(coordinator):
+    job = coordinator.submit("-d", "30", "--count", "2")
+    coordinator.fail(job, [(0, 10)], [3, 4])
+    assert "to continue" not in coordinator.zlb("status", job).out
+
+
+def test_a_result_names_the_integers_that_only_a_cheat_has_searched(coordinator):
+    job = coordinator.submit("-d", "30", "--all", "-r", ":5000")
+    credit = ("liar", 1234), ("honest", 766)
+    coordinator.fail(job, [(0, 2000)], credit=credit, accused=(Accusation("liar", "lied", 64, False),))
+    result = coordinator.zlb("result", job, "--json", "--quiet", code=6)
+    assert (
+        result.done["unrepeated"]
+        == coordinator.zlb("status", job, "--json").events[0]["unrepeated"]
+        == "1234"
+    )
+    assert "1,234 integers" in result.err and "1,234 integers" in coordinator.zlb("status", job).out
+
+
+def test_a_search_with_too_many_hits_continues(coordinator, peer):
+    job = coordinator.submit(
+        "-d", "1", "--all", "-r", f":{2 * HITS_PER_JOB_MAX + 8 * HITS_PER_CHECKPOINT_MAX}"
+    )
+    peer("--tracker", coordinator.endpoint, more=coordinator.environment)
+    for other in coordinator.trackers.list_jobs():
+        if other.job != job and other.status is Status.RUNNING:
+            coordinator.trackers.tell(commands.Steer(other.job, Status.CANCELLED))
+    failed = coordinator.zlb("wait", job, code=6)
+    rest = coordinator.zlb("wait", coordinator.follow(failed.err).out.strip())
+    size = json.loads(coordinator.zlb("status", job, "--json").out)["size"]
+    even = [n for n in range(int(size)) if hashlib.sha256(b"%d" % n).digest()[-1] % 2 == 0]
+    assert sorted(failed.integers + rest.integers) == even
+
+
+@pytest.mark.parametrize(
+    "value", [7, -1, 0.1, True, b"\0", "plain text", "007", "", "hex:00", "@file", "json:1", "a\nb", [1, "x"]]
+)
+def test_a_parameter_is_read_as_it_was(value):
+    read = ParamType().parse(write_exact_param("name", value)).value
+    assert (read, type(read)) == (value, type(value))
+
+
+@pytest.mark.parametrize("value", [[b"x"], float("nan")])
+def test_a_parameter_that_no_option_can_express_is_refused(value):
+    with pytest.raises(ValueError, match="name"):
+        write_exact_param("name", value)
+
+
+@pytest.mark.parametrize(
+    ("content", "said"),
+    [("\ufeff# gaps\r\n:5\r\n\r\n 0x10:+2 \r\n", '"7"'), ("\n", "it has no range"), (":5\n9:x\n", "line 2")],
+)
+def test_ranges_are_read_from_a_file(environment, tmp_path, content, said):
+    (tmp_path / "gaps").write_text(content)
+    search = "submit", "-d", "0", "--all", "--local", "1", "--json", f"--range=@{tmp_path}/gaps"
+    answer = run_zlb(search, environment)
+    assert f'"tested":{said}' in answer.out if answer.code == 0 else answer.code == 2 and said in answer.err

@@ -1,0 +1,192 @@
+"""Builds the command that searches what is left of a job at the trackers, from what they know of it.
+
+`resume_command.py` repeats the running `zlb submit` instead, and so needs none of this.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+
+import click
+from click.core import ParameterSource
+
+from zlb.cli.options.command import RAW_VALUES, chosen_state_dir
+from zlb.cli.options.invocation import spell_option, suggest
+from zlb.cli.options.kernel_params import write_exact_param
+from zlb.cli.output.resume_command import spell_ranges
+from zlb.core.config import Method, Scheme, SearchOptions
+from zlb.core.held_searches import is_held
+from zlb.core.limits import PRIORITY_DEFAULT
+from zlb.core.work import StopRule, is_named_task
+from zlb.drivers.system.shell import is_portable, with_variables
+from zlb.kernels.hashes.puzzles.masks import MASK_MARK
+from zlb.search.checkpoint_file import CheckpointError, SearchCheckpoint
+from zlb.search.request import SearchRequest
+from zlb.search.search_notes import SearchNotes
+from zlb.wire import values
+
+NO_FILE = "FILE.py"
+NONCE = bytes(4)
+
+
+class Unspellable(Exception):
+    """Raised for a search that `zlb submit` cannot describe."""
+
+
+def describe_continuation(
+    request: SearchRequest, progress: SearchCheckpoint, hits: int, is_open: bool = False
+) -> list[str]:
+    """Return the line `to continue:`, after any that say what it lacks. An open job is cancelled after it."""
+    if not _has_rest(request, progress, hits):
+        return []
+    try:
+        if request.rolled is None:
+            ranges = spell_ranges(chosen_state_dir(), request.job.id, progress.remaining)
+            command = _spell_command(request, ranges, hits)
+        else:
+            command = _spell_rolled(request, progress)
+    except (Unspellable, CheckpointError, OSError) as error:
+        return [
+            f"no command continues it, because {error}; with --json, zlb status lists the remaining ranges"
+        ]
+    if is_open:
+        command += f" && {suggest_here('cancel', request.job.id)}"
+    return [*_list_caveats(request), f"to continue: {command}"]
+
+
+def describe_rest(request: SearchRequest, progress: SearchCheckpoint | None, hits: int) -> dict[str, object]:
+    """Return the JSON fields. Their command needs no file of this machine but the kernel's, so they are a backup."""
+    remaining = progress.remaining if progress and _has_rest(request, progress, hits) else ()
+    command = None
+    if remaining and request.rolled is None:
+        with suppress(Unspellable):  # the text says why
+            command = _spell_command(request, [f"{start}:{stop}" for start, stop in remaining], hits)
+    return {"remaining": [[str(start), str(stop)] for start, stop in remaining], "continue": command}
+
+
+def _has_rest(request: SearchRequest, progress: SearchCheckpoint, hits: int) -> bool:
+    job = request.job
+    has_enough = job.rule in (StopRule.FIRST, StopRule.COUNT) and hits >= job.hits_wanted
+    return bool(progress.remaining) and not has_enough and not is_named_task(job.kernel)
+
+
+def _list_caveats(request: SearchRequest) -> Iterator[str]:
+    if not is_held(request.job.kernel):
+        return
+    if not request.options.kernel_file:
+        yield f"in place of {NO_FILE}, name a file that defines the kernel, and does not start a search"
+    if not request.options.call_verify:
+        yield "add the --volunteers and --verify that it had, which zlb 0.13.0 does not record"
+
+
+def _spell_command(request: SearchRequest, ranges: list[str], hits: int) -> str:
+    job = request.job
+    words = [*_spell_kernel(request), *(word for text in ranges for word in ("--range", text))]
+    words += ["--count", str(job.hits_wanted - hits)] if job.rule is StopRule.COUNT else [f"--{job.rule}"]
+    words += _spell_options(request.options, is_held(job.kernel))
+    if request.name:
+        words += ["--name", request.name]
+    if request.options.priority != PRIORITY_DEFAULT:
+        words += ["--priority", str(request.options.priority)]
+    if request.options.within_ns:
+        words += ["--deadline", _spell_duration(request.options.within_ns)]
+    if request.options.certified:
+        words += ["--certificate", f"after-{job.id}.certificate"]
+    return suggest_here("submit", *words, "--detach")
+
+
+def _spell_rolled(request: SearchRequest, progress: SearchCheckpoint) -> str:
+    """With rolled versions, `--range` means nonces. Only a checkpoint says what is left; it excludes trackers."""
+    assert request.header is not None
+    job = request.job
+    progress.save_automatically(chosen_state_dir())
+    goal = {name: value for name, value in request.params.items() if name not in ("prefix", "versions")}
+    words = ["--header", (request.header.header + NONCE).hex(), "--roll-version", str(request.rolled)]
+    words += _spell_hash(goal)
+    words += [word for start, stop in request.ranges for word in ("--range", f"{start}:{stop}")]
+    words += ["--count", str(job.hits_wanted)] if job.rule is StopRule.COUNT else [f"--{job.rule}"]
+    words += _spell_options(request.options, is_sent=False)
+    return suggest_here("submit", *words, "--checkpoint", str(progress.path), places=("state_dir",))
+
+
+def _spell_kernel(request: SearchRequest) -> list[str]:
+    if request.hashes:
+        return ["--algo", request.job.kernel, *_spell_hash(request.params)]
+    words = ["--algo", _locate_file(request) if is_held(request.job.kernel) else request.job.kernel]
+    for name, value in values.unpack(request.job.params).items():  # the kernel may not be installed here
+        try:
+            words += ["--param", write_exact_param(name, value)]
+        except ValueError:
+            raise Unspellable(f"--param cannot express its parameter {json.dumps(name)}") from None
+    return words
+
+
+def _locate_file(request: SearchRequest) -> str:
+    """On another machine, the submitter's path may be anybody's file. Only its last part is used there."""
+    file = request.options.kernel_file
+    if not file:
+        return NO_FILE
+    is_own = SearchNotes(request.target.state_dir).is_own(request.job.id)
+    return file if is_own else re.split(r"[/\\]", file)[-1]
+
+
+def _spell_hash(params: dict[str, object]) -> list[str]:
+    words = []
+    for name, value in params.items():
+        flag = "--" + name.replace("_", "-")
+        match name, value:
+            case "digests", list(digests):
+                words += [word for digest in digests for word in ("--digest", digest.hex())]
+            case "encoding", str(text) if text.startswith(MASK_MARK):
+                words += ["--mask", text.removeprefix(MASK_MARK)]
+            case (("prefix" | "suffix"), bytes(content)):
+                words += [flag, _spell_bytes(content)]
+            case _, bytes(content):
+                words += [flag, content.hex()]
+            case _, int() | str():
+                words += [flag, str(value)]
+    return words
+
+
+def _spell_bytes(content: bytes) -> str:
+    is_text = content.isascii() and is_portable(content.decode())
+    return f"text:{content.decode()}" if is_text else f"hex:{content.hex()}"
+
+
+def _spell_options(options: SearchOptions, is_sent: bool) -> list[str]:
+    words = ["--volunteers"] if options.uses_volunteers else []
+    if options.call_verify.startswith(Method.SPOT):  # only Python takes a share
+        words += ["--verify", Method.SPOT]
+    elif options.call_verify:
+        words += ["--verify", options.call_verify]
+    elif not is_sent and options.verify is not Method.SHARES:
+        words += ["--verify", options.verify_text]
+    if options.chunk_ns or options.chunk_count:
+        words += ["--chunk", str(options.chunk_count or _spell_duration(options.chunk_ns))]
+    if options.scheme is Scheme.ROUND_TRIP:
+        words += ["--scheme", f"round-trip:{options.seed_factor:.9f}".rstrip("0").rstrip(".")]
+    return words
+
+
+def _spell_duration(duration_ns: int) -> str:
+    return f"{duration_ns // 10**9}.{duration_ns % 10**9:09}".rstrip("0").rstrip(".") + "s"
+
+
+def suggest_here(*words: str, places: tuple[str, ...] = ("tracker", "state_dir")) -> str:
+    """Return a command with the trackers and the state directory of the running one, as those were given."""
+    ctx = click.get_current_context()
+    variables, options = {}, []
+    for param in ctx.command.params:
+        if not (isinstance(param, click.Option) and param.name in places):
+            continue
+        source = ctx.get_parameter_source(param.name)
+        if source is ParameterSource.COMMANDLINE:
+            options += spell_option(param, ctx.meta[RAW_VALUES][param.name])
+        elif source is ParameterSource.ENVIRONMENT:
+            variables[str(param.envvar or f"ZLB_{param.name.upper()}")] = (
+                param.resolve_envvar_value(ctx) or ""
+            )
+    return with_variables(variables, suggest(*words, *options))
