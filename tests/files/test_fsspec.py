@@ -15,6 +15,8 @@ from fsspec.tests import abstract
 
 from tests.support.file_servers import FileServerProcess
 from tests.support.processes import Process, free_endpoints
+from zlb import ZlbError
+from zlb.files import FileClient
 from zlb.files.filesystem import ZlbFileSystem
 
 pytestmark = pytest.mark.slow
@@ -214,3 +216,12 @@ def test_an_update_mode_names_the_client_that_has_it(filesystem: ZlbFileSystem, 
     assert filesystem.cat_file("/updated") == b"abc"
     with filesystem.client.open("/updated", mode) as file:
         assert file.readable() and file.writable()
+
+
+@pytest.mark.parametrize("url", ["zlb:///a.csv", "zlb://", "zlb://:7201/a.csv"])
+def test_a_url_without_a_host_is_refused_with_its_cause(url):
+    with pytest.raises(ZlbError, match="has no host") as refusal:
+        fsspec.open(url)
+    assert ":7201" in url or "unstrip_protocol" in str(refusal.value)
+    with pytest.raises(ZlbError, match="has no host: write zlb://HOST/path"):
+        FileClient(url)

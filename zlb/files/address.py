@@ -17,6 +17,8 @@ def parse_address(address: str) -> tuple[Endpoint, bytes]:
         raise ZlbError(f"{address!r} is not zlb://HOST/path", ExitCode.USAGE)
     host, _, path = address[len(SCHEME) :].partition("/")
     has_port = host.rpartition("]")[2].count(":") == 1
+    if not host or (has_port and host.startswith(":")):
+        raise ZlbError(f"{address!r} has no host: write zlb://HOST/path", ExitCode.USAGE)
     endpoint = f"tcp://{host if has_port else f'{host}:{DEFAULT_PORT}'}"
     try:
         endpoints.parse(endpoint)

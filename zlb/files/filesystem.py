@@ -21,6 +21,7 @@ from fsspec.core import get_compression
 from fsspec.implementations.local import LocalFileSystem, make_path_posix
 from fsspec.utils import isfilelike
 
+from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.files import Attributes, FileKind
 from zlb.drivers.file_names import encode_name
 from zlb.drivers.system.errors import os_error
@@ -45,6 +46,10 @@ BLOCK_BYTES = 4 << 20
 """How much a file reads ahead, in eight parallel requests, and how much it collects before it writes."""
 PORT_IN_URL = "port_in_url"
 """Marks the options that were read from a URL with a port. Beside that URL, one without a port is another server's."""
+NO_HOST = (
+    "a zlb:// URL has no host, and options cannot supply one. If it was built from a listed path, use "
+    "fs.unstrip_protocol(path); if a library has built it, pass that library the local path from zlb.files.fetch(url)"
+)
 
 
 class _InstanceCache(type(Listings)):  # type: ignore[misc]
@@ -83,6 +88,8 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
         state_dir: str | None = None,
         **options: Any,
     ) -> None:
+        if not host:
+            raise ZlbError(NO_HOST, ExitCode.USAGE)
         self._shared: dict[str, Any] = {}
         super().__init__(**options)
         self.auto_mkdir = auto_mkdir

@@ -14,6 +14,7 @@ from zlb.core.limits import FILE_PIECE_BYTES
 from zlb.files.client import ReadAhead
 from zlb.files.replacement import find_new_failure, warn_unsaved
 from zlb.files.stable_writer import StableWriter
+from zlb.files.unclosed_files import watch_writer
 
 UPDATE_REMEDY = "To update a file in place, as h5py and zipfile do, use zlb.files.FileClient.open"
 
@@ -40,6 +41,8 @@ class ZlbFile(AbstractBufferedFile):  # type: ignore[misc]
         if mode == "xb":
             self._replacement.reserve(fs.client.connection)
         super().__init__(fs, path, mode, *arguments, **options)
+        if mode != "rb":
+            watch_writer(self)
         if mode == "ab":
             self._handle, self.loc = found.handle, found.size
 

@@ -1,7 +1,7 @@
 """Ends a worker so that Python closes its open files, and buffered writes are not lost.
 
-`atexit` handlers do not run, except that of `logging`. All workers of a peer would run them at once, and one that saves
-a file could be killed halfway.
+`atexit` handlers do not run, except those of `logging` and of zlb's fsspec files. All workers of a peer would run them
+at once, and one that saves a file could be killed halfway.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ def exit_cleanly() -> NoReturn:
     timer = threading.Timer(THREADS_S, interrupt)
     timer.daemon = True
     timer.start()
+    if remote_files := sys.modules.get("zlb.files.unclosed_files"):
+        atexit.register(remote_files.name_unclosed)
     atexit.register(_finish_files)
     if logging := sys.modules.get("logging"):
         atexit.register(logging.shutdown)
