@@ -51,3 +51,26 @@ def test_eof_waits_for_the_outcome_of_a_pending_write(write_has_failed):
         assert connection.exchange.on_backend_closed.called == transport.close.called != write_has_failed
 
     asyncio.run(end())
+
+
+@pytest.mark.parametrize(
+    ("head", "cause"),
+    [
+        (b"Transfer-Encoding: chunked\r\nContent-Length: 2", "Content-Length"),
+        (b"Content-Length: two", "Content-Length"),
+        (b"Transfer-Encoding: gzip", "Transfer-Encoding must be chunked"),
+        (b"Cookie: " + b"x" * 100_000, "a header is too long"),
+    ],
+    ids=["both", "length", "coding", "long"],
+)
+def test_a_malformed_response_fails_with_its_cause(head, cause):
+    async def receive():
+        connection = BackendConnection(is_tls=False)
+        connection.connection_made(Mock(get_extra_info={}.get))
+        connection.exchange = Mock()
+        connection.data_received(b"HTTP/1.1 200 OK\r\n%b\r\n\r\n" % head)
+        await asyncio.sleep(0)
+        return connection.exchange.on_backend_failure.call_args.args[0]
+
+    why = asyncio.run(receive())
+    assert why.startswith("the server's response is malformed: ") and cause in why

@@ -79,8 +79,8 @@ class BackendConnection(ProxyConnection):
             return
         try:
             self.reader.feed(data)
-        except MalformedMessage:
-            self.exchange.on_backend_failure("the server's response is malformed")
+        except MalformedMessage as error:
+            self.exchange.on_backend_failure(f"the server's response is malformed: {error}")
         else:
             self.exchange.on_response(self.reader)
 

@@ -81,13 +81,13 @@ class ResponseReader(HeaderCollector):
             self.response.body.append(data[upgrade.args[0] :])
             self.is_reusable = False
         except HttpParserError as error:
-            if isinstance(error, HttpParserCallbackError) and not isinstance(
-                error.__context__, MalformedMessage
-            ):
+            is_from_callback = isinstance(error, HttpParserCallbackError)
+            cause = error.__context__ if is_from_callback else error
+            if is_from_callback and not isinstance(cause, MalformedMessage):
                 raise
             self.is_reusable = False
             if self.response is None or not self.response.is_complete:
-                raise MalformedMessage(str(error)) from error
+                raise MalformedMessage(str(cause)) from error
         if self._head_bytes:
             self._check_unfinished_head()
 
