@@ -107,6 +107,38 @@ def test_requests_calls_and_searches_work_under_gevent(environment, site, endpoi
     assert subprocess.call(command, env=environment | site, cwd=tmp_path, timeout=4 * ENOUGH_S) == 0
 
 
+WITHOUT_THREADS = """
+from gevent import monkey
+monkey.patch_all()
+import gevent, gevent.threadpool
+from zlb.drivers.system.green_threads import compute_aside
+
+def refuse(*_):
+    raise RuntimeError("can't start new thread")
+
+def fail():
+    calls.append("failed")
+    raise RuntimeError
+
+calls, start = [], gevent.threadpool.start_new_thread
+gevent.threadpool.start_new_thread = refuse
+for number in range(30):  # more than the pool has room for
+    assert compute_aside(lambda: calls.append(number) or number) == number
+gevent.threadpool.start_new_thread = start
+try:
+    compute_aside(fail)
+except RuntimeError:
+    gevent.get_hub().threadpool.join()
+    print(calls == [*range(30), "failed"])
+"""
+
+
+@pytest.mark.slow
+def test_long_computations_run_once_even_if_no_thread_can_start():
+    pytest.importorskip("gevent")
+    assert subprocess.check_output([sys.executable, "-c", WITHOUT_THREADS], timeout=ENOUGH_S) == b"True\n"
+
+
 def test_eventlet_is_refused(monkeypatch):
     patcher = SimpleNamespace(is_monkey_patched=lambda module: False)
     monkeypatch.setitem(sys.modules, "eventlet.patcher", patcher)

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from tests.support.buses import hear
 from tests.support.offline_grid import OfflineGrid
+from tests.support.processes import ENOUGH_S
 from tests.support.waiting import wait_until
 from zlb.core import endpoints
 from zlb.core.ids import find_machine
@@ -318,3 +319,72 @@ def test_a_detached_job_loses_the_hosts_that_only_its_submitter_joins(links, cut
         node: KeeperOffer(node, bytes(32), "", True, 0, "", linked=linked) for node, linked in links.items()
     }
     assert list_cut_off(offers, "a", "laptop") == cut_off
+
+
+UNDER_GEVENT = """
+import sys
+from gevent import monkey
+exec(sys.argv[1], vars(monkey))
+import socket
+from zlb.drivers.system.green_threads import adopt_socket
+from zlb.membership.ssh_tunnel import RemotePort, open_tunnel
+entrance = open_tunnel("lab1", None).open_entrance(RemotePort("127.0.0.1", int(sys.argv[2])))
+for _ in range(2):
+    with adopt_socket(socket.socket(socket.AF_UNIX)) as link:
+        link.connect(entrance.removeprefix("ipc://"))
+        assert link.recv(1) == b"\\xff"
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("patching", "server"),
+    [
+        ("patch_all()", "forbids forwarding"),
+        ("patch_all(thread=False, select=False)", "forwards"),  # as `import grequests` does
+        ("patch_all(thread=False, select=False)", "forbids forwarding"),
+        ("patch_thread()", "forwards"),
+        ("patch_thread()", "forbids forwarding"),
+    ],
+)
+def test_a_tunnel_works_however_much_gevent_has_patched(patching, server, lab, monkeypatch):
+    pytest.importorskip("gevent")
+    monkeypatch.setenv("SERVER", server)
+    command = [sys.executable, "-c", UNDER_GEVENT, patching, str(lab.port)]
+    done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=ENOUGH_S)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+def refuse_threads(patch):
+    def refuse(_thread):
+        raise RuntimeError("can't start new thread")
+
+    patch.setattr(threading.Thread, "start", refuse)
+
+
+@pytest.mark.slow
+def test_an_entrance_serves_again_once_threads_can_start(lab, monkeypatch):
+    target = RemotePort("127.0.0.1", lab.port)
+    tunnel = lab.log_in("lab1")
+    path = tunnel.open_entrance(target).removeprefix("ipc://")
+
+    def read_start():
+        with socket.socket(socket.AF_UNIX) as link:
+            link.settimeout(ENOUGH_S)
+            link.connect(path)
+            return link.recv(1)
+
+    with monkeypatch.context() as patch:
+        refuse_threads(patch)
+        assert read_start() == b""
+        with pytest.raises(OSError, match="no thread"):
+            tunnel.open_entrance(target)
+    assert read_start() == b"\xff"
+
+
+def test_a_route_is_checked_later_if_no_thread_can_start(lab, monkeypatch):
+    lab.add(lab.port)
+    with monkeypatch.context() as patch:
+        refuse_threads(patch)
+        lab.routes.find_detour(lab.endpoint)
+    assert lab.routes.find_open([lab.endpoint]) == [lab.endpoint]

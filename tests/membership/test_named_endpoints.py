@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tests.support.sample_messages import SAMPLES
 from zlb.core.endpoints import parse, with_key
 from zlb.core.errors import ZlbError
-from zlb.drivers import dns
+from zlb.drivers import dns, spare_threads
 from zlb.drivers.bus.link_setup import Setup
 from zlb.drivers.curve import KEYED, PLAIN
 from zlb.drivers.running_nodes import NodeEntry
@@ -64,7 +64,7 @@ class Desk:
         monkeypatch.setattr(named_endpoints, "log_once", self.warnings.append)
         monkeypatch.setattr(named_endpoints, "ALIAS_S", 0)
         monkeypatch.setattr(named_endpoints, "RETRY_S_MIN", 0)
-        for module in (named_endpoints, connections):
+        for module in (spare_threads, connections):
             monkeypatch.setattr(module, "threading", SimpleNamespace(Thread=run_at_once))
 
     def _greet(self, *_, **__):
@@ -495,3 +495,15 @@ def test_only_services_wait_for_a_suspended_peer(desk, monkeypatch, is_suspended
         else:
             catch_up.catch_up_service(desk.grid)
     assert ask.called != is_skipped
+
+
+def test_a_name_is_looked_up_later_if_no_thread_can_start(offline, desk, monkeypatch):
+    store = offline.join("store")
+    desk.place(offline.join("nas"))
+    names = desk.start()
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            spare_threads.threading, "Thread", lambda **_: Mock(start=Mock(side_effect=RuntimeError))
+        )
+        assert names.complete(STORE) == at(store)
+    assert names.complete(STORE) is None  # the repeated lookup has found the other key

@@ -31,6 +31,7 @@ from zlb.core.errors import ZlbError
 from zlb.core.ids import Endpoint, find_machine
 from zlb.core.limits import HOST_ROUTES_MAX
 from zlb.drivers.dns import list_own_addresses
+from zlb.drivers.spare_threads import try_thread
 from zlb.drivers.system.sockets import LOOPBACK
 from zlb.membership.added_hosts import HOSTS_FILE, AddedHost, read_current_hosts
 from zlb.membership.grid_files import GRID_FILE
@@ -221,10 +222,9 @@ class HostRoutes:
             route.detour = route.tunnel = None
         if is_cut or now > route.checked_at + 2 * RECHECK_S_MAX:
             route.state = RouteState.AWAITED
-        route.is_checking = True
         route.is_likely = host.needs_ssh
         arguments = route, host, endpoints.with_key(endpoint, host.curve)
-        threading.Thread(target=self._check, args=arguments, name="zlb-route", daemon=True).start()
+        route.is_checking = try_thread("zlb-route", self._check, *arguments) is not None
         return route
 
     def _find_host(self, endpoint: Endpoint) -> AddedHost | None:

@@ -10,7 +10,6 @@ may start a thread that repeats the lookup: the member may have joined, moved or
 from __future__ import annotations
 
 import math
-import threading
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -22,6 +21,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
 from zlb.core.timers import Backoff
 from zlb.drivers.dns import SOON_S, list_addresses
+from zlb.drivers.spare_threads import try_thread
 from zlb.log_once import log_once
 from zlb.membership.grid_membership import GridMembership, require_grid
 from zlb.membership.host_routes import find_routes
@@ -102,9 +102,10 @@ class NamedEndpoints:
         if time.monotonic() >= entry.retry_at:
             entry.retry_at = math.inf
             was_absent = entry.completed is None and entry.problem is None
-            lookup = threading.Thread(target=self._retry, args=(entry,), name="member name", daemon=True)
-            lookup.start()
-            if was_absent:  # or a late service would be used only by the next dial
+            lookup = try_thread("member name", self._retry, entry)
+            if lookup is None:
+                entry.retry_at = time.monotonic()
+            elif was_absent:  # or a late service would be used only by the next dial
                 lookup.join(SOON_S)
         return entry.completed
 

@@ -14,6 +14,7 @@ import time
 from zlb.core import endpoints, humanize
 from zlb.core.errors import ZlbError
 from zlb.core.timers import Backoff
+from zlb.drivers.spare_threads import try_thread
 from zlb.membership.addresses import list_owner_endpoints
 from zlb.membership.grid_files import GridRecord
 from zlb.membership.grid_membership import GridMembership, merge_revocation
@@ -86,10 +87,7 @@ class Renewal:
             if expires_s - now_s >= RENEWAL_S or now_s < self._retry_at or is_running:
                 return
             self._retry_at = now_s + self._backoff.take()
-            self._attempt = threading.Thread(
-                target=self._try, args=(grid, expires_s), name="renewal", daemon=True
-            )
-            self._attempt.start()
+            self._attempt = try_thread("renewal", self._try, grid, expires_s)
         if may_wait and expires_s - now_s < WARNING_S:
             self.wait()
 

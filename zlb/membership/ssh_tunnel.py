@@ -31,9 +31,11 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Any, NamedTuple, TypeVar
+from typing import IO, NamedTuple, TypeVar
 
 from zlb.core.ids import Endpoint
+from zlb.drivers.spare_threads import try_thread
+from zlb.drivers.system.green_threads import adopt_pipe, adopt_socket, sleep, wait_for_child
 from zlb.drivers.system.process_trees import start_detached
 from zlb.drivers.system.sockets import HAS_IPC, LOOPBACK, unix_family
 
@@ -55,6 +57,8 @@ MASTER_S = 4.0
 IDLE_S = 30.0
 """A login without connections ends after this time."""
 POLL_S = 1.0
+THREAD = "zlb-ssh"
+NO_THREAD = "no thread can start"
 CHUNK_BYTES = 1 << 18
 NO_SIGPIPE = getattr(socket, "MSG_NOSIGNAL", 0)
 """The user's program may have made that signal fatal."""
@@ -149,7 +153,9 @@ class SshTunnel:
         except OSError:
             shutil.rmtree(self._folder, ignore_errors=True)
             raise
-        _run_thread(self._watch)
+        if not try_thread(THREAD, self._watch):
+            _end(self._login)
+            raise OSError(NO_THREAD)
 
     @property
     def is_open(self) -> bool:
@@ -177,8 +183,12 @@ class SshTunnel:
             return None
         with self._lock:
             if target not in self._entrances:
-                listener, self._entrances[target] = self._listen()
-                _run_thread(self._accept, listener, target, is_forwarded)
+                listener, entrance = self._listen()
+                if not try_thread(THREAD, self._accept, listener, target, is_forwarded):
+                    listener.close()
+                    self.close()  # the entrance's name is taken
+                    raise OSError(NO_THREAD)
+                self._entrances[target] = entrance
             return self._entrances[target]
 
     def close(self) -> None:
@@ -256,9 +266,12 @@ class SshTunnel:
         stderr: int | IO[bytes] = subprocess.DEVNULL,
     ) -> subprocess.Popen[bytes]:
         """It has no terminal, so it cannot ask there, and Ctrl-C leaves it to carry the goodbyes."""
-        return start_detached(
+        process = start_detached(
             command, bufsize=0, stdin=stdin, stdout=stdout, stderr=stderr, env=self._variables
         )
+        if process.stdout:
+            process.stdout = adopt_pipe(process.stdout)
+        return process
 
     # -- connections
 
@@ -295,20 +308,20 @@ class SshTunnel:
         listener = socket.create_server((LOOPBACK, 0))
         return listener, Endpoint(f"tcp://{LOOPBACK}:{listener.getsockname()[1]}")
 
-    def _accept(self, listener: socket.socket, target: RemotePort, is_forwarded: bool) -> None:
-        with listener:
+    def _accept(self, made: socket.socket, target: RemotePort, is_forwarded: bool) -> None:
+        with adopt_socket(made) as listener:
             listener.settimeout(POLL_S)
             while self.is_open:
                 try:
-                    connection, _ = listener.accept()
+                    connection = adopt_socket(listener.accept()[0])
                 except TimeoutError:
                     continue
                 except OSError:  # out of descriptors; the DEALER connects again
-                    time.sleep(POLL_S)
+                    sleep(POLL_S)
                     continue
-                _run_thread(
-                    self._carry, connection, self._make_stream_command(target, is_forwarded), is_forwarded
-                )
+                command = self._make_stream_command(target, is_forwarded)
+                if not try_thread(THREAD, self._carry, connection, command, is_forwarded):
+                    connection.close()
 
     def _carry(self, connection: socket.socket, command: list[str], is_forwarded: bool) -> None:
         """Serve one connection until either side ends it. After a failure, the DEALER connects again."""
@@ -321,10 +334,10 @@ class SshTunnel:
             stream = self._start(command, stdin, stdin if is_forwarded else subprocess.PIPE)
             self._streams.add(stream)
             try:
-                if stream.stdin:
-                    _run_thread(_copy_to_pipe, connection, stream.stdin)
+                if stream.stdin and not try_thread(THREAD, _copy_to_pipe, connection, stream.stdin):
+                    return
                 if stream.stdout is None:
-                    stream.wait()
+                    wait_for_child(stream)
                 elif is_forwarded or skip_to_greeting(stream.stdout):
                     while data := stream.stdout.read(CHUNK_BYTES):
                         connection.sendall(data, NO_SIGPIPE)
@@ -334,7 +347,7 @@ class SshTunnel:
                 if stream.stdout:
                     stream.stdout.close()
             # While the node is down, libzmq would start ten processes a second.
-            time.sleep(max(0, began + POLL_S - time.monotonic()))
+            sleep(max(0, began + POLL_S - time.monotonic()))
             connection.shutdown(socket.SHUT_RDWR)
 
 
@@ -349,22 +362,21 @@ def _make_folder() -> Path:
     return Path(tempfile.mkdtemp(prefix="zlb-ssh-", dir=None if is_usable else "/tmp"))
 
 
-def _run_thread(function: Callable[..., object], *arguments: Any) -> None:
-    threading.Thread(target=function, args=arguments, name="zlb-ssh", daemon=True).start()
-
-
 def _read_in_time(
     process: subprocess.Popen[bytes], read: Callable[[IO[bytes]], T], patience_s: float
 ) -> T | None:
     """Apply `read` to the output, and close that. A hung master connection keeps it open even after the process."""
     result: Future[T] = Future()
 
-    def run() -> None:
-        assert process.stdout is not None
-        with process.stdout:
-            result.set_result(read(process.stdout))
+    def run(output: IO[bytes]) -> None:
+        with output:
+            result.set_result(read(output))
 
-    _run_thread(run)
+    assert process.stdout is not None
+    if not try_thread(THREAD, run, process.stdout):
+        process.stdout.close()
+        _end(process)
+        raise OSError(NO_THREAD)
     try:
         return result.result(patience_s)
     except TimeoutError:
@@ -375,7 +387,7 @@ def _end(process: subprocess.Popen[bytes]) -> None:
     if process.stdin:
         process.stdin.close()
     process.terminate()
-    process.wait()
+    wait_for_child(process)
 
 
 def _copy_to_pipe(connection: socket.socket, pipe: IO[bytes]) -> None:

@@ -29,6 +29,7 @@ from zlb.core.errors import ZlbError
 from zlb.core.ids import Endpoint
 from zlb.drivers.bus.bus import Bus
 from zlb.drivers.reactor import Reactor
+from zlb.drivers.spare_threads import try_thread
 from zlb.drivers.state_dir import is_peer_id
 from zlb.membership.added_hosts import warn_of_expiry
 from zlb.membership.addresses import AddressBook, list_all_endpoints, list_remote_endpoints
@@ -142,7 +143,7 @@ class Upkeep:
         """A machine that had no link when it was revoked gets none afterwards, so it has to ask."""
         if time.monotonic() >= self._ask_at and not self._rules.is_revoked(self._grid.curve.public):
             self._ask_at = time.monotonic() + ASK_S
-            threading.Thread(target=self._catch_up, name="revocations", daemon=True).start()
+            try_thread("revocations", self._catch_up)
 
     def _catch_up(self) -> None:
         try:
@@ -193,10 +194,7 @@ class _Contact:
         with self._lock:
             self._wanted, self._wanted_at = wanted, time.monotonic()
             if wanted and not (self._thread and self._thread.is_alive()):
-                self._thread = threading.Thread(
-                    target=self._run, args=(open_contact,), name="contact", daemon=True
-                )
-                self._thread.start()
+                self._thread = try_thread("contact", self._run, open_contact)
 
     def _run(self, open_contact: OpenBus) -> None:
         try:

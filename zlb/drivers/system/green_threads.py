@@ -4,9 +4,10 @@ gevent patches each standard module separately, and possibly after the program h
 decides how zlb's threads must wait:
 
 * If it is patched, they are greenlets that share one real thread with the program, so none may wait in C. They need
-  gevent's queues and pollers, even if the program has not asked for them. `bus/green_poller.py` replaces ZeroMQ's.
-* If not, as after `import grequests`, they need the originals. gevent's queues and pollers belong to the thread that
-  has made them, its `os.close` needs an event loop, and its `subprocess` works only in the main thread.
+  gevent's queues, pollers and sockets, even if the program has not asked for them. `bus/green_poller.py` replaces
+  ZeroMQ's poller.
+* If not, as after `import grequests`, they need the originals. gevent's queues, pollers and sockets belong to the
+  thread that has made them, its `os.close` needs an event loop, and its `subprocess` works only in the main thread.
 
 So code that can run in a user's program takes these things from here, each time that it needs one.
 """
@@ -22,13 +23,15 @@ from collections.abc import Callable
 from functools import cache
 from importlib import import_module
 from types import ModuleType, SimpleNamespace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any, TypeVar
 
 if TYPE_CHECKING:
+    import socket
     from queue import SimpleQueue
     from subprocess import Popen
 
 T = TypeVar("T")
+CHILD_POLL_S = 0.05
 
 
 def _is_patched(module: str) -> bool:
@@ -77,6 +80,35 @@ def close_descriptor(descriptor: int) -> None:
         find_unpatched(os, "close")(descriptor)
 
 
+def adopt_socket(made: socket.socket) -> socket.socket:
+    """Replace a socket by one on which any of zlb's threads may wait. It has no timeout."""
+    if has_gevent_threads():
+        kind = import_module("gevent.socket").socket
+    else:
+        kind = find_unpatched(import_module("socket"), "socket")
+    adopted: socket.socket = kind(fileno=made.detach())
+    adopted.settimeout(None)
+    return adopted
+
+
+def _has_blocking_children() -> bool:
+    return has_gevent_threads() and not _is_patched("subprocess")
+
+
+def adopt_pipe(pipe: IO[bytes]) -> IO[bytes]:
+    """Return a child's unbuffered pipe in a form that lets other threads run. Closing that closes the pipe."""
+    if _has_blocking_children():
+        return import_module("gevent.fileobject").FileObjectPosix(pipe, pipe.mode, 0)  # type: ignore[no-any-return]
+    return pipe
+
+
+def wait_for_child(child: Popen[Any]) -> None:
+    """gevent's own `subprocess` cannot be used unasked, because it would reap the program's other children too."""
+    while _has_blocking_children() and child.poll() is None:
+        sleep(CHILD_POLL_S)
+    child.wait()
+
+
 def find_subprocess() -> Any:
     """Return a module `subprocess` with which any thread can start a child."""
     if _is_patched("subprocess") and not has_gevent_threads():
@@ -114,9 +146,15 @@ def start_real_thread(target: Callable[[], None], name: str) -> None:
 
 def compute_aside(function: Callable[[], T]) -> T:
     """Call a function that computes for long, and let zlb's other threads run meanwhile. It must use no locks."""
-    if has_gevent_threads():
-        return import_module("gevent").get_hub().threadpool.apply(function)  # type: ignore[no-any-return]
-    return function()
+    if not has_gevent_threads():
+        return function()
+    pending = [function]
+    try:
+        computing = import_module("gevent").get_hub().threadpool.spawn(lambda: [call() for call in pending])
+    except RuntimeError:  # no thread can start: at a limit, or at the exit of Python 3.12
+        pending.clear()  # the pool keeps a refused task, and runs it if it ever gets a thread
+        return function()
+    return computing.get()[0]  # type: ignore[no-any-return]
 
 
 def refuse_eventlet() -> None:
