@@ -1,7 +1,9 @@
 """An item never succeeds without an outside path or a program that it would have had at home."""
 
+import itertools
 import os
 import pickle
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -12,6 +14,7 @@ from tests.support.commands import zlb_run
 from zlb import Project, pickled_names
 from zlb.calls.exchange.command_errors import LAST_ROUND, CommandNotFound
 from zlb.commands.line.simple_commands import list_certain_programs, list_optional_programs
+from zlb.commands.requirements import ItemNeeds
 from zlb.commands.submitter.plan import CommandLine, CommandPlan
 from zlb.commands.submitter.requirement_search import RequirementSearch
 from zlb.commands.worker import requirement_checks
@@ -528,3 +531,27 @@ def test_a_peer_that_has_declined_an_item_still_gets_others(far, near, top):
         Path(done).unlink(missing_ok=True)
         Path(f"{done}-began").unlink(missing_ok=True)
     assert far.node in {peer for _, peer in list_results(ended)}
+
+
+@pytest.mark.parametrize(
+    ("target", "shown"),
+    [("~/out/{}", "$HOME/out/x"), ("$RAW/$(date).txt", "$RAW/*"), ("$RAW/${PART}_b", "$RAW/${PART}_b")],
+)
+def test_a_written_path_is_shown_as_in_a_shell(target, shown, top, monkeypatch):
+    monkeypatch.setenv("HOME", str(top))
+    monkeypatch.setenv("PART", "a")
+    assert find(f"cat ../raw/a.txt; date >> {target}").show_written().startswith(shown)
+
+
+@pytest.mark.parametrize(
+    "form", ["cat %s", "date > %s", "touch %s", "mv %s .", "cd %s; rm a", "tool --in=%s,a", "sh -c 'ls >%s'"]
+)
+def test_no_message_shows_the_marks_of_a_spelling(form, top, monkeypatch, capsys, caplog):
+    monkeypatch.setenv("HOME", str(top))
+    for folder, name in itertools.product(
+        ("~", "$RAW", "../out", "/tmp"), ("{}", "$a", "$a?$USER/{}*", "{a,b}")
+    ):
+        needs = find(form % f"{folder}/{name}") or ItemNeeds((), "")
+        texts = [needs.advice, *needs.single_advice, needs.show_written()]
+        texts += (path.shown + path.shown_pattern for path in needs.paths)
+        assert not re.search(r"\0|\\x00", "".join([*texts, capsys.readouterr().err, caplog.text]))

@@ -92,6 +92,10 @@ class ItemNeeds(NamedTuple):
     spare_tag: str = ""
     """That of the run: see `SpareTrail`."""
 
+    def show_written(self) -> str:
+        """Return the first path that the command overwrites or deletes, for a message; "" if there is none."""
+        return next((_show_spelling(path.written) for path in self.paths if path.written), "")
+
     def __reduce__(self) -> tuple[object, ...]:
         module = _Called(import_module, "zlb.calls.commands.execution")
         load = _Called(getattr, module, "load_requirements", exec)
@@ -130,6 +134,18 @@ def expand(spelling: str, variables: Mapping[str, str], quote: Callable[[str], s
     if "\0" not in spelling:
         return spelling
     return _VARIABLE.sub(insert, spelling)
+
+
+def _show_spelling(spelling: str) -> str:
+    """Return it for a message: with variables as a shell writes them, and `*` for an unknown value."""
+
+    def show(found: re.Match[str]) -> str:
+        if found[1] is None:
+            return "*"
+        needs_braces = re.match(r"\w", spelling[found.end() :])
+        return f"${{{found[1]}}}" if needs_braces else f"${found[1]}"
+
+    return _VARIABLE.sub(show, spelling)
 
 
 def name_machine(error: str, where: str) -> str:

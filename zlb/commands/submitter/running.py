@@ -245,7 +245,7 @@ class CommandRows:
             if needs := self._search.find(item, call, is_line, bool(directory)):
                 call = call._replace(needs=self._expect_spares(needs))
                 if not self.outside_output:
-                    self.outside_output = next((path.written for path in needs.paths if path.written), "")
+                    self.outside_output = needs.show_written()
         if self._live_display:
             call = call._replace(tag=self._live_display.make_tag(item, number))
         if code := self._plan.find_own_code(item):
