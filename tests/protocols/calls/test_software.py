@@ -2,6 +2,7 @@
 
 import random
 from collections import Counter
+from unittest.mock import Mock
 
 import pytest
 
@@ -105,7 +106,25 @@ def test_calls_leave_a_peer_that_installs_slowly():
     scenario.install_ns["p0"] = 100 * SECOND
     scenario.world.run(15 * SECOND)
     assert count_finished(scenario.calls) == 12
-    assert [reason[:-1] for reason in scenario.reasons] == ["installing apple, first on p"]
+    [reason] = scenario.reasons
+    assert reason.startswith("installing apple, first on p") and "pass Grid(requirements=" in reason
+
+
+@pytest.mark.parametrize(
+    ("origin", "remedy"),
+    [
+        (PackageOrigin(python="3.11", identity=b"mine"), "deactivate the virtual environment"),
+        (PackageOrigin(python="3.11", identity=b"mine", conda=(Mock(),)), "without --conda"),
+        (PackageOrigin(), ""),
+        (None, ""),
+    ],
+)
+def test_the_first_announcement_says_how_to_leave_an_environment_out(origin, remedy):
+    notices = SoftwareNotices()
+    notices.origin = origin
+    [first], [second] = (notices.on_report("a", SoftwareReport("installing", name)) for name in "xy")
+    assert remedy in first.text and (first.text == "installing x, first on a") == (not remedy)
+    assert second.text == "installing y, first on a"
 
 
 @pytest.mark.parametrize(("seconds", "lines"), [(10, 1), (35, 2)])

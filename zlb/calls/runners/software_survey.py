@@ -88,6 +88,7 @@ class SoftwareSurvey:
         return self._connection.node.neighbours.software_of(session.node).python != CURRENT.python
 
     def _send_setup(self, session: PeerSession, setup: RunSetup, now: int) -> list[Effect]:
+        self._connection.node.calls.software_notices.origin = setup.package_origin
         session.channel.put(setup, len(repr(setup)))
         return self._connection.node.dispatch(now)
 

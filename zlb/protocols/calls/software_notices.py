@@ -5,6 +5,7 @@ from __future__ import annotations
 from zlb.core import humanize, limits
 from zlb.core.ids import NodeId
 from zlb.protocols.calls.events import CallsNotice
+from zlb.wire.call_batches import PackageOrigin
 from zlb.wire.call_messages import SoftwareReport
 
 BY_NAME = "installs your packages by name, and may get others of the same name from its index"
@@ -19,6 +20,8 @@ class SoftwareNotices:
         self.expects_announcement = False
         """Whether a peer has asked for software. It says what it lacks once it has compared that. `CallScheduler` sets
         it on that request."""
+        self.origin: PackageOrigin | None = None
+        """That of the run's packages. Whoever sends a set-up to a peer sets it."""
         self._first: dict[SoftwareReport, NodeId] = {}
         """The peer that has first made each report."""
         self._is_any_ready = False
@@ -33,8 +36,9 @@ class SoftwareNotices:
         text = humanize.text(report.text)
         match report.state:
             case "installing":
+                remedy = "" if self.has_announced else _explain_leaving_out(self.origin)
                 self.has_announced = True
-                return [CallsNotice(f"installing {text}, first on {node}", is_passing=True)]
+                return [CallsNotice(f"installing {text}, first on {node}{remedy}", is_passing=True)]
             case "warning":
                 return [CallsNotice(f"{node}: {text}")]
             case "failed":
@@ -56,3 +60,16 @@ class SoftwareNotices:
     def find_first(self, node: NodeId, why: str) -> NodeId:
         """Return the peer to name for a batch that `node` has not run, so that one cause has one text."""
         return self._first.get(SoftwareReport("failed", humanize.clip(why)), node)
+
+
+def _explain_leaving_out(origin: PackageOrigin | None) -> str:
+    """Return the end of a line about whole environments; nothing for packages that the user has listed."""
+    if origin is None:
+        return ""
+    if origin.conda:
+        return ". To leave them out, run without --conda (conda=False)"
+    if origin.python:
+        return ". If your commands do not need them, deactivate the virtual environment to leave them out"
+    if origin.identity:
+        return ". To leave them out, pass Grid(requirements=[...]) with only those that your calls need"
+    return ""

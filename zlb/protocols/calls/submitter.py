@@ -434,6 +434,7 @@ class CallScheduler(Core):
     def _send_attempt(self, now: int, session: PeerSession, attempt: CallAttempt) -> None:
         """Send a batch with a set-up that its peer can install."""
         setup = attempt.setup
+        self.software_notices.origin = setup.package_origin
         if session.platform is None:  # a peer before 0.7.0 installs by name
             setup = self._driver.add_pins(setup)
             if setup.has_own_packages:
