@@ -9,6 +9,7 @@ import time
 from zlb.core import humanize
 from zlb.core.endpoints import is_local, is_relayed
 from zlb.core.errors import ZlbError
+from zlb.core.held_searches import is_held
 from zlb.core.ids import Endpoint
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
@@ -23,9 +24,9 @@ NO_COORDINATOR = "waiting for a coordinator: start a peer that accepts connectio
 
 
 def explain_priority(trackers: Trackers, line: JobLine) -> str:
-    """Name a running job that goes first; return "" if there is none."""
+    """Name a running job that goes first; return "" if there is none. A held search never goes first."""
     for other in trackers.list_jobs():
-        if other.status is Status.RUNNING and other.priority > line.priority:
+        if other.status is Status.RUNNING and other.priority > line.priority and not is_held(other.kernel):
             return f"waits for {other.job}, which has priority {other.priority}"
     return ""
 
