@@ -169,3 +169,32 @@ def test_a_bad_line_is_named(tmp_path, line):
     (tmp_path / "list").write_text(f"{A}\n\n{line}\n")
     with pytest.raises(InputError, match="list: line 3: "):
         read_digest_file(tmp_path / "list", 16)
+
+
+@pytest.mark.parametrize(("line", "column"), [(f"{A}:37", 1), (f"7:ann:{A}:37", 3)])
+def test_a_count_after_a_digest_gets_the_command_that_removes_it(tmp_path, line, column):
+    (tmp_path / "list").write_text(line)
+    with pytest.raises(InputError, match=f"cut -d: -f{column}$"):
+        read_digest_file(tmp_path / "list", 16)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "remedy"),
+    [
+        (["-d1", "--algo=SHA-1"], "; write sha1"),
+        (["-d1", "--algo=MD5"], "; write md5"),
+        (["-d1", "--algo=SHA3-256"], "; write sha3_256"),
+        (["-d1", "--algo=SHA2 512"], "; write sha512"),
+        (["-d1", "--algo=BLAKE2b_256"], "; write blake2b-256"),
+        (["-d1", "--algo=RIPEMD-160"], "; installed kernels"),
+        (["-d1", "--algo=SHA-512/256"], "; installed kernels"),
+        (["-d1", "--then=hex,RIPEMD-160"], "; write ripemd160"),
+        (["--digests", __file__, "--algo=SHA-1"], "; write sha1"),
+        ([f"--digest={A}:37"], "without the colon"),
+        (["-d1", "--mask=rockyou-1-60.hcmask"], "one search for each line"),
+        (["-d1", "--mask=?l?d\n?u?d"], "one search for each line"),
+    ],
+)
+def test_the_spellings_of_other_tools_get_their_remedy(submit, arguments, remedy):
+    refused = submit(*arguments)
+    assert refused.exit_code == 2 and remedy in refused.stderr

@@ -606,7 +606,7 @@ class Grid(Executor):
             code = None if checkpoint is None else digest_kernel(kernel)
             return WordJob(
                 start_word_search(
-                    self, kernel, words, hits, rules.timeout, params, checkpoint, on_engine, code=code
+                    self, kernel, Path(words), hits, rules.timeout, params, checkpoint, on_engine, code=code
                 )
             )
         request = make_request(self._machines.find_target(), kernel, numbers, until, rules, params)

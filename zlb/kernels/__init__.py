@@ -12,7 +12,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, cast
 
-from zlb.kernels.hashes.functions.registry import HASHES, name_constant
+from zlb.kernels.hashes.functions.registry import HASHES, find_hash, name_constant
 from zlb.kernels.interface import Found, Hit, Kernel, KernelError, Search
 
 if TYPE_CHECKING:
@@ -50,8 +50,10 @@ class UnknownKernel(KernelError):
     """Raised if no installed package has a kernel of that name."""
 
     def __init__(self, name: str, known_names: tuple[str, ...]) -> None:
+        meant = find_hash(name)
         known = ", ".join(known_names) or "none"
-        super().__init__(f"no kernel is named {name[:60]!a}; installed kernels: {known}")
+        remedy = f"write {meant}" if meant in known_names else f"installed kernels: {known}"
+        super().__init__(f"no kernel is named {name[:60]!a}; {remedy}")
         self.name = name
         self.known_names = known_names
 

@@ -10,12 +10,13 @@ import stat
 import time
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import IO, NamedTuple
 
 from zlb.core.limits import DATA_BYTES_MAX
 from zlb.core.text_input import SNIFF_BYTES, WORD_PATTERNS, InputError, SuspectWords, decode_words
-from zlb.drivers.input_files import CHUNK_BYTES, UnreadableInput, read_chunks
+from zlb.drivers.input_files import CHUNK_BYTES, UnreadableInput, name_input, read_chunks
 from zlb.drivers.system.this_process import return_freed_memory
 from zlb.kernels.hashes.searching.words import LOOP_ADDRESS_BYTES, load_scan
 from zlb.kernels.host import measure_free_address_space
@@ -46,13 +47,13 @@ class Part(NamedTuple):
 
 
 class WordList:
-    """The words of a file, once `load` has ended. A later change of the file has no effect on them.
+    """The words of a file or an open stream, once `load` has ended. A later change of the file has no effect on them.
 
     `fast_part_bytes` is the best size of a part for compiled loops, or 0 if the search would gain little from them.
     """
 
-    def __init__(self, path: Path, fast_part_bytes: int = 0) -> None:
-        self._path = path
+    def __init__(self, file: Path | IO[bytes], fast_part_bytes: int = 0) -> None:
+        self._file = file
         self._fast_part_bytes = fast_part_bytes
         self.is_fast = False
         """Whether the list is long, and compiled loops will search it. Otherwise all parts share one content."""
@@ -70,8 +71,8 @@ class WordList:
     def load(self) -> Iterator[Part]:
         """Yield each part as soon as it is read. Raise `ValueError` if the file is too large, or no text."""
         whole = None
-        if self._path.is_file():
-            size = self._path.stat().st_size
+        if isinstance(self._file, Path) and self._file.is_file():
+            size = self._file.stat().st_size
         else:  # the size of a pipe is known only at its end
             whole = self._read_whole()
             size = len(whole)
@@ -88,7 +89,7 @@ class WordList:
             blocks = self._read_blocks(part_bytes)
         else:
             blocks = [self._read_whole()]
-        suspects = SuspectWords(str(self._path))
+        suspects = SuspectWords(name_input(self._file))
         for block in blocks:
             if scan is None:
                 yield from self._add_plainly(block, suspects)
@@ -118,9 +119,9 @@ class WordList:
         return buffer.getvalue()
 
     def _read_blocks(self, chunk_bytes: int) -> Iterator[bytes]:
-        source = str(self._path)
+        source = name_input(self._file)
         size = 0
-        with self._path.open("rb") as stream:
+        with self._file.open("rb") if isinstance(self._file, Path) else nullcontext(self._file) as stream:
             version = _read_version(stream)
             try:
                 for block in decode_words(read_chunks(stream, DATA_BYTES_MAX, chunk_bytes), source):
@@ -174,5 +175,8 @@ class WordList:
 
 def _read_version(stream: IO[bytes]) -> tuple[int, int] | None:
     """Return the size and time of a regular file. Removing or replacing its path does not affect its reader."""
-    status = os.fstat(stream.fileno())
+    try:
+        status = os.fstat(stream.fileno())
+    except io.UnsupportedOperation:  # in memory
+        return None
     return sign_copy(status) if stat.S_ISREG(status.st_mode) else None

@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import IO, TYPE_CHECKING, Any, cast
 
 from zlb.core.events import Event, HitFound, JobEnded, JobProgress, JobSnapshot
 from zlb.core.grid_errors import JobFailed
@@ -162,7 +162,7 @@ class WordJob(Job):
 def start_word_search(
     grid: Executor,
     kernel: Kernel,
-    words: str | Path,
+    words: Path | IO[bytes],
     hits_wanted: int,
     timeout: float | None,
     params: Mapping[str, object],
@@ -183,7 +183,7 @@ def start_word_search(
     if measure_free_address_space() < math.inf:
         save_address_space()
     fast_part_bytes = choose_fast_part_bytes(tester, params)
-    word_list = WordList(Path(words), fast_part_bytes)
+    word_list = WordList(words, fast_part_bytes)
     with ExitStack() as on_failure:
         parts = word_list.load()
         first_parts = list(islice(parts, 1))  # `is_fast` is known from here on

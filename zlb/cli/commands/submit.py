@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import IO, TYPE_CHECKING, Any, NamedTuple, cast
 
 import click
 
@@ -404,7 +404,7 @@ def _settle_checkpoint(
         print_resumption(checkpoint, ended.hits, may_edit_kernel)
 
 
-def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCode:
+def _search_words(words: Path | IO[bytes], flags: SubmitFlags, target: GridTarget) -> ExitCode:
     """A word list is searched by Python calls or threads rather than leases, but is rendered like any other job."""
     from zlb.api.grid import Grid
     from zlb.api.kernel_digests import digest_kernel
@@ -449,8 +449,10 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
             engine=target.engine,
             project=False,
         ) as grid,
-        stop_on_signals() as stop,
+        ExitStack() as signals,
     ):
+        # Until standard input has ended, there is nothing to save, and the first Ctrl-C must end the wait.
+        stop = signals.enter_context(stop_on_signals()) if isinstance(words, Path) else None
         if on_engine:  # before there are calls, so that a lost cluster ends the job and its report
             working = grid.count_slots()
         code = digest_kernel(kernel) if flags.checkpoint else None
@@ -460,6 +462,7 @@ def _search_words(words: Path, flags: SubmitFlags, target: GridTarget) -> ExitCo
             )
         except ValueError as error:
             raise click.UsageError(str(error)) from None
+        stop = stop or signals.enter_context(stop_on_signals())
         job = SearchJob(search.id, name, b"", ((1, search.lines + 1),), rule, hits_wanted)
         request = SearchRequest(target, job, kernel, params, job.spans, words=search.words)
         with closing(search), open_report(request, flags.output) as report:

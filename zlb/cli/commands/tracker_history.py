@@ -10,6 +10,7 @@ import click
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
+from zlb.cli.options.types import ExistingPath
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint
@@ -69,7 +70,7 @@ def record(tracker: tuple[Endpoint, ...], clients: int, duration: int, history: 
 
 
 @shared.command("check")
-@click.argument("path", metavar="FILE", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@click.argument("path", metavar="FILE", type=ExistingPath())
 def check(path: Path) -> None:
     """Check that a recorded history is linearizable."""
     from zlb.sim.history import linearizability

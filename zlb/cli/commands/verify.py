@@ -12,6 +12,7 @@ import click
 from zlb.cli.options import command as shared
 from zlb.cli.options import puzzle_types
 from zlb.cli.options.command import option
+from zlb.cli.options.types import ExistingPath
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.text_input import InputError, decode_lines
@@ -70,9 +71,7 @@ class Signature:
 
 
 @shared.command("verify", epilog=EPILOG)
-@click.argument(
-    "file", type=click.Path(exists=True, dir_okay=False, allow_dash=False, path_type=Path), metavar="FILE"
-)
+@click.argument("file", type=ExistingPath(), metavar="FILE")
 @option(
     "--key",
     heading="Key",

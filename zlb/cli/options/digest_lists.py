@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from pathlib import Path
+from typing import IO
 
 from zlb.cli.options.puzzle_types import HexType, warn
 from zlb.core.text_input import InputError, decode_lines
-from zlb.drivers.input_files import read_chunks
+from zlb.drivers.input_files import name_input, read_chunks
 from zlb.kernels.hashes.puzzles.matching import DIGESTS_MAX
 
 FILE_BYTES_MAX = 16 << 20
@@ -47,35 +48,36 @@ def select_digests(typed: Sequence[bytes | str]) -> list[bytes | str]:
     return selected
 
 
-def read_digest_file(path: Path, length: int) -> set[bytes]:
+def read_digest_file(file: Path | IO[bytes], length: int) -> set[bytes]:
     """Return the digests, each of `length` bytes. Raise `InputError` for a line that has none, or a damaged one.
 
     A heading, further columns and the name in `name:digest` are skipped, with a warning, because each could be a salt.
     """
+    source = name_input(file)
     digests: set[bytes] = set()
     has_warned_of_columns = False
     long_run = re.compile(f"[0-9a-fA-F]{{{min(_COLUMN_DIGITS_MAX + 1, 2 * length)}}}")
-    for number, line in enumerate(decode_lines(read_chunks(path, FILE_BYTES_MAX), str(path)), 1):
+    for number, line in enumerate(decode_lines(read_chunks(file, FILE_BYTES_MAX), source), 1):
         fields = _FIELD.findall(_COMMENT.sub("", line))
         fields = [part for field in fields for part in _split_name(field, long_run)]
         meant = list(filter(long_run.search, fields)) or list(filter(_MEANT_AS_DIGEST.search, fields))
         if fields and not meant:
             if digests:
-                raise InputError(str(path), f"{line[:40]!a} is not a digest", number)
-            warn(f"{path}: line {number}: ignoring {line[:40]!a}, which is not a digest")
+                raise InputError(source, f"{line[:40]!a} is not a digest", number)
+            warn(f"{source}: line {number}: ignoring {line[:40]!a}, which is not a digest")
         elif len(meant) < len(fields) and not has_warned_of_columns:
-            warn(f"{path}: line {number}: ignoring the text beside the digest, here and in later lines")
+            warn(f"{source}: line {number}: ignoring the text beside the digest, here and in later lines")
             has_warned_of_columns = True
         try:
             digests.update(_read_field(field, length) for field in meant)
         except ValueError as error:
-            raise InputError(str(path), str(error), number) from None
+            raise InputError(source, str(error), number) from None
         if len(digests) > DIGESTS_MAX:
             raise InputError(
-                str(path), f"more than the limit of {DIGESTS_MAX:,} digests: split the list", number
+                source, f"more than the limit of {DIGESTS_MAX:,} digests: split the list", number
             )
     if not digests:
-        raise InputError(str(path), "it contains no digest")
+        raise InputError(source, "it contains no digest")
     return digests
 
 
@@ -89,7 +91,12 @@ def _split_name(field: str, long_run: re.Pattern[str]) -> list[str]:
 
 def _read_field(field: str, length: int) -> bytes:
     if ":" in field.removeprefix("hex:"):
-        raise ValueError("a salt for each digest is not supported; a common salt is a --prefix or --suffix")
+        parts = enumerate(field.split(":"), 1)
+        column = next((number for number, part in parts if _MEANT_AS_DIGEST.search(part)), 1)
+        raise ValueError(
+            "a salt for each digest is not supported; a common salt is a --prefix or --suffix. "
+            f"If it is no salt, as in DIGEST:count, remove it with cut -d: -f{column}"
+        )
     digest = HexType().parse(field)
     if len(digest) != length:
         raise ValueError(f"expected {2 * length} hex digits, not {2 * len(digest)}{suggest_hash(digest)}")

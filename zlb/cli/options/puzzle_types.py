@@ -25,6 +25,7 @@ _DEPRECATED_HEX = re.compile(r"0x([0-9a-fA-F]{2})*")
 _MISSPELLED_HEX = re.compile(r"(?!hex:)(0X|(?i:hex:))")
 _ESCAPE = re.compile(r"\\(x[0-9a-fA-F]{2}|[nrt0])")
 _PART = re.compile(r"[?*.…]|^bits:")
+_WITH_COLON = re.compile(r"[0-9a-fA-F]+:")
 _HEX_MARK = re.compile(r"^(0[xX]|hex:)")
 
 
@@ -61,6 +62,10 @@ class DigestType(TextType[bytes | str]):
         text = _HEX_MARK.sub("", text)
         if _PART.search(text):
             return text
+        if _WITH_COLON.match(text):
+            raise ValueError(
+                "give the digest without the colon and what follows; a salt is a --prefix or --suffix"
+            )
         if len(text) % 2 and _HEX.fullmatch(text):
             hint = f"to match a prefix, write {text[:16]}..."
             raise ValueError(f"an odd number of hex digits ({len(text)}); {hint}")
@@ -120,6 +125,8 @@ def _read_content(name: str) -> bytes:
         content = b"".join(read_chunks(Path(name), PARAMS_BYTES_MAX))
     except ValueError as error:
         why = error.cause if isinstance(error, InputError) else "not a valid file name"
+        if name == "-":
+            why += "; for standard input, write @/dev/stdin"
         raise ValueError(f"file {name!r}: {why} (text:@... is text)") from None
     if not content:
         warn(f"file {name!r} is empty")

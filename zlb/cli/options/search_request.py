@@ -295,8 +295,8 @@ def choose_stop_rule(flags: SubmitFlags, is_short: bool, listed: int) -> tuple[S
 def _read_parts(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
     """Only what was given becomes a parameter: defaults are the kernel's own."""
     name = flags.algo or DEFAULT_KERNEL
-    goal = _read_goal(flags, name)
     kernel = flags.file_kernel or _load_kernel(name, flags)
+    goal = _read_goal(flags, name)
     if flags.file_kernel is not None:
         name = kernel.name
     if not goal and isinstance(kernel, HashKernel):
@@ -390,8 +390,8 @@ def _read_digests(flags: SubmitFlags, kernel: str) -> dict[str, object]:
     digests = set(select_digests(typed))
     if flags.digests and any(isinstance(digest, str) for digest in digests):
         raise click.UsageError("--digests and a partial digest cannot be combined")
-    for path in flags.digests or ():
-        digests |= read_digest_file(path, read_chain(kernel, then=flags.then).digest_bits // 8)
+    for file in flags.digests or ():
+        digests |= read_digest_file(file, read_chain(kernel, then=flags.then).digest_bits // 8)
     return {"digests": digests} if len(digests) > 1 else {"digest": digests.pop()}
 
 

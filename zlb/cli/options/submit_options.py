@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from pathlib import Path
+from typing import IO
 
 import click
 from click.core import ParameterSource
@@ -18,6 +19,7 @@ from zlb.cli.options.kernel_params import Given, ParamType
 from zlb.cli.options.puzzle_examples import print_examples
 from zlb.cli.options.range_files import RangesType, join_ranges
 from zlb.cli.options.simd import simd_option
+from zlb.cli.options.standard_input import FileOrStdin, refuse_second_reader
 from zlb.cli.options.typed_puzzle import TypedPuzzleType
 from zlb.core.config import Method, Scheme, SearchOptions
 from zlb.core.ids import Endpoint, Span
@@ -120,10 +122,10 @@ class SubmitFlags(shared.Flags):
         multiple=True,
         help="A whole digest (repeatable), or part of one: e7b0..., ...ffff, bits:0001...; ? is any digit.",
     )
-    digests: tuple[Path, ...] | None = flag(
-        type=types.EXISTING_FILE,
+    digests: tuple[Path | IO[bytes], ...] | None = flag(
+        type=FileOrStdin(),
         multiple=True,
-        help="Up to 2,000 digests, one per line. The search ends when each is found. Repeatable.",
+        help="Up to 2,000 digests, one per line; - is stdin. The search ends when each is found. Repeatable.",
     )
     match: str | None = flag(
         "-m",
@@ -144,8 +146,8 @@ class SubmitFlags(shared.Flags):
         type=puzzle_types.StepsType(),
         help="Hash the digest again: sha1 hashes its bytes, and hex,sha1 its hex text.",
     )
-    words: Path | None = flag(
-        type=types.EXISTING_FILE, help="Search a word list (one word per line) instead of integers."
+    words: Path | IO[bytes] | None = flag(
+        type=FileOrStdin(), help="Search a word list (one word per line; - is stdin) instead of integers."
     )
     encoding: str | None = flag(
         "-e",
@@ -278,6 +280,7 @@ class SubmitFlags(shared.Flags):
         self.file_kernel: Kernel | None = None
         """The kernel of `--algo FILE.py`, once the command has loaded it."""
         self.digest = self.digest or None
+        refuse_second_reader([self.words, *(self.digests or ())])
         self.digests = self.digests or None
         for name, value in (self.like or {}).items():
             has_other_form = (self.encoding or self.mask or self.words) is not None

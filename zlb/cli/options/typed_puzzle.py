@@ -9,14 +9,13 @@ from typing import NamedTuple
 
 from zlb.cli.options.puzzle_types import DigestType, warn
 from zlb.cli.options.types import TextType
-from zlb.kernels.hashes.functions.registry import CHAINS, HASHES
+from zlb.kernels.hashes.functions.registry import CHAINS, HASHES, find_hash
 from zlb.kernels.hashes.puzzles.chain import HEX, read_steps
 
 LETTERS = "[a-zA-Z0-9]"
 """What each X of `XXXX` stands for: contests mean these."""
 EXAMPLE = 'sha256(X + "YNT7") = "9a1f..."'
 
-_NAMES = {re.sub("[-_]", "", name): name for name in (*CHAINS, HEX)} | {"blake2b512": "blake2b"}
 _TOKEN = re.compile(
     r"""\s*(?:b?(?P<quote>["'])(?P<text>.*?)(?P=quote) | \[(?P<slice>:\d+|-\d+:)\]
     | (?P<word>\.[a-z]+ | \$\w+ | (\.{3}|…)?[\w?-]+((\.{3}|…)[\w?]*)?) | (?P<sign>={1,3}|\|\||[()+,.]))""",
@@ -150,7 +149,7 @@ class _PuzzleReader:
             self._take()
         while True:
             token = self._take()
-            if _simplify(token.value) in _NAMES.keys() - {HEX} and self._tokens[0][:2] == ("sign", "("):
+            if find_hash(token.value) and self._tokens[0][:2] == ("sign", "("):
                 raise ValueError(_OUTER_SALT)
             wrapped = token.value == "str" and self._tokens[0].value == "("
             if wrapped:
@@ -276,15 +275,11 @@ class _PuzzleReader:
         raise ValueError(f"cannot parse {rest[:20]!a}" if rest else "the puzzle is incomplete")
 
 
-def _simplify(name: str) -> str:
-    return re.sub("[-_]", "", name.lower())
-
-
 def _find_step(given: str) -> str:
-    plain = _simplify(given)
-    if plain not in _NAMES:
+    step = HEX if given.lower() == HEX else find_hash(given)
+    if not step:
         raise ValueError(f"unknown hash {given[:20]!a}; choose from {', '.join(HASHES)}")
-    return _NAMES[plain]
+    return step
 
 
 def _choose_hash(steps: list[str]) -> dict[str, object]:

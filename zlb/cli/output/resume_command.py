@@ -12,6 +12,7 @@ from click.core import ParameterSource
 
 from zlb.cli.options.command import RAW_VALUES
 from zlb.cli.options.invocation import spell_option, suggest
+from zlb.cli.options.standard_input import is_stdin
 from zlb.core.events import JobEnded
 from zlb.core.ids import Span
 from zlb.core.limits import RESUME_RANGES_MAX
@@ -28,7 +29,10 @@ def is_worth_continuing(ended: JobEnded) -> bool:
 
 def print_resumption(checkpoint: SearchCheckpoint, hits: int, may_edit_kernel: bool = False) -> None:
     """The line bypasses the screen, which would shorten the keys in endpoints."""
-    if line := describe_resumption(click.get_current_context(), checkpoint, hits, may_edit_kernel):
+    ctx = click.get_current_context()
+    if line := describe_resumption(ctx, checkpoint, hits, may_edit_kernel):
+        if any(map(is_stdin, (ctx.params["words"], *ctx.params["digests"]))):
+            click.echo("continuing needs the same list on standard input", err=True)
         click.echo(line, err=True)
 
 

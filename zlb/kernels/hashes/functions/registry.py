@@ -37,6 +37,19 @@ HASHES = tuple(name for name in CHAINS if name != "ripemd160")
 """The names that are kernels. A kernel `ripemd160` would displace a user's own kernel of that name."""
 
 
+def _simplify(name: str) -> str:
+    return "".join(letter for letter in name.lower() if letter not in "-_ ")
+
+
+_OTHER_NAMES = {"blake2b-512": "blake2b", "sha2-256": "sha256", "sha2-512": "sha512", "rmd160": "ripemd160"}
+_SPELLINGS = {_simplify(name): _OTHER_NAMES.get(name, name) for name in (*CHAINS, *_OTHER_NAMES)}
+
+
+def find_hash(spelling: str) -> str:
+    """Return the key of `CHAINS` that a name such as `SHA-1` stands for; "" if there is none."""
+    return _SPELLINGS.get(_simplify(spelling), "")
+
+
 def name_constant(name: str) -> str:
     """Return what a module calls the function or kernel of this name."""
     return name.upper().replace("-", "_")

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from zlb.kernels.hashes.functions.libraries import find_in_cryptodome, find_in_hashlib
-from zlb.kernels.hashes.functions.registry import CHAINS, FUNCTIONS, name_chain, name_constant
+from zlb.kernels.hashes.functions.registry import CHAINS, FUNCTIONS, find_hash, name_chain, name_constant
 from zlb.kernels.interface import KernelError
 from zlb.kernels.validation import is_between
 
@@ -136,7 +136,9 @@ def read_steps(text: object) -> list[Stage]:
         if name == HEX:
             raise KernelError(f'{HEX} must be followed by a hash, as in "hex,sha1"')
         if name not in CHAINS:
-            raise KernelError(f"unknown step {name[:20]!a}; choose from {HEX}, {', '.join(CHAINS)}")
+            meant = find_hash(name)
+            remedy = f"write {meant}" if meant else f"choose from {HEX}, {', '.join(CHAINS)}"
+            raise KernelError(f"unknown step {name[:20]!a}; {remedy}")
         first, *others = CHAINS[name]
         stages += [Stage(first, reads_hex), *map(Stage, others)]
     if len(stages) > THEN_MAX:

@@ -11,6 +11,7 @@ MASK_MARK = "mask:"
 TEXT_MAX = 1024
 """Characters of a mask, with its custom sets."""
 
+_FOR_FILES = "for a file of masks (.hcmask), run one search for each line, with that line as the mask"
 _SYMBOLS = " " + string.punctuation
 _SETS = {
     "?l": string.ascii_lowercase.encode(),
@@ -34,6 +35,8 @@ def read_mask(text: str) -> list[bytes]:
     A mask with `?1` to `?4` begins with their definitions, like a line of an .hcmask file: `?l?d,?1?1?1`. In any other
     mask a comma is an ordinary character.
     """
+    if "\n" in text.strip():
+        raise KernelError(f"a mask has only one line; {_FOR_FILES}")
     if len(text) > TEXT_MAX:
         raise KernelError(f"a mask has at most {TEXT_MAX} characters, not {len(text)}")
     known = dict(_SETS)
@@ -51,7 +54,7 @@ def read_mask(text: str) -> list[bytes]:
             known[name] = bytes(dict.fromkeys(b"".join(_read_sets(definition, known))))
     sets = _read_sets(text, known)
     if all(len(choices) == 1 for choices in sets):
-        raise KernelError("a mask needs at least one set, such as ?l or ?d")
+        raise KernelError(f"a mask needs at least one set, such as ?l or ?d; {_FOR_FILES}")
     return sets
 
 
