@@ -541,7 +541,9 @@ def test_a_job_that_waits_says_for_what(call: Call, tracked: Any, monkeypatch: p
     monkeypatch.setattr(tracked_search, "WAITS_NS", 0)
     monkeypatch.setattr("zlb.cli.output.screen.PLAIN_EVERY_NS", 0)
     tracked.job("j-1", priority=3)
+    tracked.job("j-3", kernel="sent:puzzle")
     tracked.job("j-2", priority=9)
+    tracked.job("j-4", kernel="sent:puzzle")
     tracked.script = [lambda: None, lambda: None, lambda: signal.raise_signal(signal.SIGINT)]
     said = call("wait", "j-1", "--progress", "plain").stderr
     assert "0 hits, waits for j-2, which has priority 9\n" in said
@@ -589,3 +591,15 @@ def test_peers_of_this_machine_are_listed_without_a_tracker(call, tmp_path, monk
     with NodeEntry(tmp_path, "peer") as entry:
         entry.publish("tcp://127.0.0.1:7555")
         assert "127.0.0.1:7555" in call("peers", "--state-dir", str(tmp_path)).stdout
+
+
+def test_a_browser_has_its_short_name_except_where_programs_read_it(call, tracked, monkeypatch):
+    browser = "browser-fe0b33.9c5b201ba47c5a2164"
+    tracked.job("j-1")
+    tracked.work()
+    tracked.apply(commands.Checkpoint("j-1", 1, ((0, 1),), (), 1, 0, credit=((browser, 3), ("q", 1))))
+    tracked.finish()
+    assert "done by browser-fe0b33 75.0 %, q" in call("result", "j-1").stderr
+    assert f"\n{browser} " in call("credit").stdout
+    monkeypatch.setattr("zlb.cli.output.status_line.is_terminal", lambda _: True)
+    assert "\nbrowser-fe0b33 " in call("credit").stdout

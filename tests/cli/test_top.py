@@ -22,6 +22,7 @@ from zlb.api.catalog.listing import CatalogEntry, JobListing
 from zlb.api.catalog.run_watch import RunWatch, WatchedRun
 from zlb.cli.commands import top
 from zlb.cli.commands.top import _find_bans
+from zlb.cli.output import top_view
 from zlb.cli.output.top_view import as_lines, draw
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import NodeId
@@ -33,7 +34,8 @@ from zlb.membership.bans import Ban, save_ban
 from zlb.membership.missing_nodes import NONE_MISSING
 from zlb.nodes.dashboard import DeadPeer, Observation
 from zlb.nodes.observer import PeerWatched
-from zlb.wire.status_messages import NodeStatus
+from zlb.protocols.tracker.commands import Status
+from zlb.wire.status_messages import NodeStatus, WorkerStatus
 
 Call = Callable[..., Result]
 BUSY = PeerWatched(NodeId("p-1"), "tcp://127.0.0.1:7001", Load(3 * SECOND, 1e6, 30, 2, SECOND), ("j-1",))
@@ -246,3 +248,18 @@ def test_ctrl_z_restores_the_terminal(
         signal.signal(signal.SIGTSTP, former)
     (before,) = written
     assert before.rindex("\x1b[?1049l") > before.index("\x1b[?1049h"), "it has left the alternate screen"
+
+
+def test_browsers_of_open_searches_are_named_but_not_on_stdout(call, there, monkeypatch, caplog):
+    def report(status, **workers):
+        listed = [
+            WorkerStatus(f"{node.replace('_', '-')}.9c5b20", 1, 0.5, why) for node, why in workers.items()
+        ]
+        return Mock(status=Mock(workers=listed), to_line=lambda _: Mock(status=status))
+
+    before = call("top", "--once").stdout
+    running = report(Status.RUNNING, browser_aa="", browser_bb="lied", p_3="")
+    seen = observe(there, jobs={"j-1": running, "j-2": report(Status.FOUND, browser_cc="")})
+    monkeypatch.setattr(top_view, "name_browsers", lambda _, real=top_view.name_browsers: real(seen))
+    assert call("top", "--once").stdout == before
+    assert "browsers in open searches, not counted here: browser-aa" in caplog.messages

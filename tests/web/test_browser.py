@@ -128,6 +128,10 @@ def test_the_form_finds_828028_and_names_stay_text(server, visit):
     page.get_by_label("Range", exact=True).fill("0:2**32")
     page.keyboard.press("Enter")
     expect(page.locator(".job", has_text="828028").locator(".title")).to_have_text(HOSTILE)
+    expect(page.locator(".job", has_text="828028").locator(".goal")).to_contain_text(
+        "bits (trailing), using sha256"
+    )
+    expect(page.locator(".job", has_text="828028").locator(".about")).not_to_contain_text("sha256")
     expect(page.get_by_role("table", name="Activity")).to_contain_text(HOSTILE)
     assert page.locator("img[src=x]").count() == 0
     assert "token" not in page.url
@@ -286,6 +290,13 @@ def test_a_thousand_peers_can_be_scrolled_and_filtered(server, visit):
     expect(page.get_by_text("peer-999.")).to_be_visible()
     page.get_by_label("Filter peers").fill("peer-500.")
     expect(page.locator("#peers .peer")).to_have_text(["peer-500."])
+
+
+@pytest.mark.parametrize("script", ["delete window.WebAssembly", "WebAssembly.validate = () => false"])
+def test_a_browser_that_cannot_compute_is_told_before_any_job(server, visit, script):
+    page = visit(server.lend_url, script)
+    expect(page.get_by_role("alert")).to_contain_text("WebAssembly SIMD")
+    expect(page.get_by_role("button")).to_have_count(0)
 
 
 def test_nothing_runs_before_start_or_after_stop(server, visit):

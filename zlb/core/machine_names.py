@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.ids import find_machine
+from zlb.core.ids import BROWSER_PREFIX, find_machine
 from zlb.core.limits import GRID_NAME_MAX
 
 _WITH_FINGERPRINT = re.compile(r"[^.]+\.([a-z2-7]{16})(\.[^.]+)?")
@@ -56,6 +56,11 @@ def name_after_host(host: str) -> str:
     if name == "localhost" or name.isdigit():
         return ""
     return name
+
+
+def short_name(node: str) -> str:
+    """Return what people call a peer or a browser."""
+    return node.partition(".")[0] if node.startswith(BROWSER_PREFIX) else humanize.shorten(node)
 
 
 def name_nodes(hosts: Mapping[str, str]) -> dict[str, str]:

@@ -27,7 +27,7 @@ from zlb.core.ids import BROWSER_PREFIX, NodeId, find_machine
 from zlb.core.job_summary import JobSummary
 from zlb.core.limits import CREDITED_TOLD_MAX, HIT_DIGEST_BYTES, NO_PROGRESS_NS, SECOND, STATUS_HITS_MAX
 from zlb.core.load import Load
-from zlb.core.machine_names import name_nodes
+from zlb.core.machine_names import name_nodes, short_name
 from zlb.core.work import find_task_name
 from zlb.membership.added_hosts import AddedHost
 from zlb.nodes.dashboard import Observation, ReportedJob, ReportedNode
@@ -487,10 +487,6 @@ def _add_titles(peers: list[Row]) -> None:
     for peer in peers:
         is_machine = peer["name"] == humanize.shorten(peer["node"])
         peer["title"] = names[peer["node"]] if is_machine else peer["name"]
-
-
-def short_name(node: str) -> str:
-    return node.partition(".")[0] if node.startswith(BROWSER_PREFIX) else humanize.shorten(node)
 
 
 def hit_fields(hits: Iterable[tuple[int, bytes]], goal: JobGoal) -> list[Row]:

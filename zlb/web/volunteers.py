@@ -24,6 +24,7 @@ from zlb.core import humanize, limits
 from zlb.core.errors import RemoteProtocolError
 from zlb.core.events import Event, WorkerAccused
 from zlb.core.ids import BROWSER_PREFIX, NodeId, RunId
+from zlb.core.machine_names import short_name
 from zlb.core.work import Outcome, Searched, SearchRange, Work, WorkFailed
 from zlb.drivers.run_executor import RunExecutor
 from zlb.kernels import load_kernel
@@ -34,7 +35,6 @@ from zlb.protocols.mining.addresses import parse_address
 from zlb.protocols.mining.volunteer import Payee
 from zlb.web.access import IDLE_S, RateLimit, open_websocket
 from zlb.web.grid_link import GridLink
-from zlb.web.snapshot import short_name
 from zlb.wire import values
 
 if TYPE_CHECKING:

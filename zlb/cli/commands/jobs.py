@@ -379,6 +379,7 @@ def credit(
     from zlb.api.catalog.own_credit import NO_OWN_CREDIT, ask_own_credit, is_volunteer
     from zlb.cli.output import tables
     from zlb.cli.output.mining_credit import explain_mining_credit, mining_credit_lines
+    from zlb.cli.output.status_line import is_terminal
     from zlb.mining.store import read_reports, settle_pool
     from zlb.protocols.tracker import queries
 
@@ -416,7 +417,8 @@ def credit(
     if searched and is_own:
         _echo(tables.own_credit_lines(searched, json))
     elif searched:
-        _echo(tables.credit_json(searched, reward) if json else tables.credit_lines(searched, reward))
+        table = tables.credit_lines(searched, reward, is_terminal(sys.stdout))
+        _echo(tables.credit_json(searched, reward) if json else table)
     if mined:
         _echo(["", *mined] if searched else mined)
         if not json:

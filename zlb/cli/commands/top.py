@@ -122,8 +122,10 @@ def _add_untracked(jobs: list[JobLine], seen: Observation) -> list[JobLine]:
 
 
 def _describe_absent(watch: GridWatch, seen: Observation, missing: MissingNodes) -> list[str]:
-    """Return lines about peers and trackers that do not answer. Dead peers have rows in the table."""
-    return watch.add_missing(missing).correct((), seen.dead).describe()
+    """Return lines about peers and trackers that do not answer, and browsers. Dead peers have rows in the table."""
+    from zlb.cli.output.top_view import name_browsers
+
+    return [*watch.add_missing(missing).correct((), seen.dead).describe(), *name_browsers(seen)]
 
 
 def _find_bans(seen: Observation) -> dict[str, str]:

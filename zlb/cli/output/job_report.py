@@ -36,6 +36,7 @@ from zlb.core.events import (
 )
 from zlb.core.ids import NodeId, Span
 from zlb.core.limits import SECOND
+from zlb.core.machine_names import short_name
 from zlb.core.work import Hit, StopRule, is_named_task
 from zlb.protocols.search.verification.credit import split
 from zlb.search.key_space import find_left_out
@@ -398,7 +399,9 @@ def summarise(request: SearchRequest, ended: JobEnded) -> list[str]:
         lines.append(f"omitted: {left_out.text}")
     by_credit = sorted(rewards(ended).items(), key=lambda item: (-item[1], item[0]))
     if len(by_credit) > 1:
-        parts = (f"{node} {humanize.percent(ppm / 1e6)}" for node, ppm in by_credit[:CREDITED_MAX])
+        parts = (
+            f"{short_name(node)} {humanize.percent(ppm / 1e6)}" for node, ppm in by_credit[:CREDITED_MAX]
+        )
         more = f", and {len(by_credit) - CREDITED_MAX} more" if len(by_credit) > CREDITED_MAX else ""
         lines.append(f"done by {', '.join(parts)}{more}")
     if ended.recomputed and ended.done:
@@ -435,8 +438,8 @@ def _describe_range(request: SearchRequest) -> str:
     if len(ranges) > 1:
         return "every range"
     start, stop = ranges[0]
-    if request.words is not None and start == stop:
-        return "an empty list"
+    if request.words is not None:
+        return "an empty list" if start == stop else f"all of lines {start:,} to {stop - 1:,}"
     # The pattern may be a default of --like, and excludes other lengths and characters.
     pattern = f" as {request.encoding}" if ":" in (request.encoding or "") else ""
     return f"all of {start:,} to {stop - 1:,}{pattern}"

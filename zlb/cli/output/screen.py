@@ -20,6 +20,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import JobProgress, WorkerView
 from zlb.core.ids import NodeId
 from zlb.core.limits import MS, OUTPUT_LAST_NS, SECOND
+from zlb.core.machine_names import short_name
 from zlb.core.work import StopRule
 from zlb.drivers.system.signals import interrupt
 from zlb.search.request import SearchRequest
@@ -236,7 +237,7 @@ class LiveScreen(Screen):
     def _row(self, worker: WorkerView, elapsed_ns: int) -> Row:
         speed = self._speeds.setdefault(worker.node, humanize.Speed())
         return (
-            f"  {worker.node}",
+            f"  {short_name(worker.node)}",
             humanize.rate(speed.after(elapsed_ns, worker.tested)),
             f"{humanize.number(worker.tested)} tested",
             humanize.count(worker.leases, "lease"),

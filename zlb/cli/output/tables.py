@@ -12,7 +12,7 @@ from zlb.cli.output.dry_run import seen_fields
 from zlb.core import humanize
 from zlb.core.ids import NodeId
 from zlb.core.limits import SECOND
-from zlb.core.machine_names import name_nodes
+from zlb.core.machine_names import name_nodes, short_name
 from zlb.core.work import find_task_name
 from zlb.nodes.observer import PeerWatched
 from zlb.nodes.peer_survey import PeerSeen
@@ -143,14 +143,15 @@ def _state(seen: PeerSeen | None, was_asked: bool) -> tuple[str, str, str]:
     return humanize.rate(load.total_rate), load.describe(), away
 
 
-def credit_lines(lines: list[CreditLine], reward: int | None) -> list[str]:
-    """A table: integers, and the part of a reward in per cent or in its units."""
+def credit_lines(lines: list[CreditLine], reward: int | None, on_terminal: bool = False) -> list[str]:
+    """A table: integers, and the part of a reward in per cent or in its units. Programs get a browser's whole id."""
+    name = short_name if on_terminal else humanize.shorten
     parts = split({NodeId(line.node): line.integers for line in lines}, reward or MILLION)
     rows = []
     for line in lines:
         part = parts[NodeId(line.node)]
         share = str(part) if reward else f"{part / 10_000:.4f} %"
-        rows.append((humanize.shorten(line.node), humanize.number(line.integers), share))
+        rows.append((name(line.node), humanize.number(line.integers), share))
     return humanize.table(CREDIT_HEAD, rows)
 
 

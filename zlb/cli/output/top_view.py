@@ -19,7 +19,8 @@ from zlb.core.call_progress import CallProgress, summarize_command_failure, summ
 from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.endpoints import shown
 from zlb.core.errors import ZlbError
-from zlb.core.machine_names import name_nodes
+from zlb.core.ids import BROWSER_PREFIX
+from zlb.core.machine_names import name_nodes, short_name
 from zlb.core.work import find_task_name
 from zlb.membership.version_differences import list_differences
 from zlb.protocols.tracker.commands import OPEN
@@ -163,6 +164,16 @@ def _name_hidden(seen: Observation, names: Names) -> list[str]:
     """Name the peers that cannot be dialled from here, in a line if there are any."""
     hidden = humanize.list_some([names[node] for node in seen.hidden], HIDDEN_SHOWN_MAX)
     return [f"peers not reached from here: {hidden}"] if hidden else []
+
+
+def name_browsers(seen: Observation) -> list[str]:
+    """Return a line if browsers have joined open searches. Only their own `zlb web` knows their slots and rates."""
+    searches = (report.status for report in seen.jobs.values() if report.to_line(0).status in OPEN)
+    workers = {worker.node for search in searches for worker in search.workers if not worker.banned}
+    others = workers - {peer.node for peer in seen.peers}
+    names = sorted(short_name(node) for node in others if node.startswith(BROWSER_PREFIX))
+    listed = humanize.text(humanize.list_some(names, HIDDEN_SHOWN_MAX))
+    return [f"browsers in open searches, not counted here: {listed}"] if names else []
 
 
 def _list_bans(bans: Bans, names: Names) -> list[str]:

@@ -124,7 +124,7 @@ export function drawJob(card, job, canChange) {
   card.classList.toggle("troubled", Boolean(job.calls?.failed));
   show(find(".percent", card), isOpen(job) ? format.percent(share, 1) : format.duration(job.elapsed_s));
   if (!card.open) return;
-  show(find(".goal", card), job.goal && `Looks for ${job.goal}`);
+  show(find(".goal", card), job.goal && `Looks for ${job.goal}, using ${job.kernel}`);
   drawBar(find(".bar", card), job, share);
   drawMap(card, job);
   if (job.calls) drawProgram(card, job, job.calls);
@@ -142,15 +142,16 @@ export function drawJob(card, job, canChange) {
     { title: job.task ? "Result" : "Digest", value: (hit) => hit.result ?? hit.digest, style: "mono muted clip" },
   ]);
   const owner = job.epoch ? "a tracker that is not connected" : "its submitter";
-  const control = isOpen(job) && !job.managed ? ` · controlled by ${owner}` : "";
+  const kernel = job.goal ? "" : job.kernel;
   const about = [
-    job.search ? `search ${job.search}` : (job.kind ?? job.kernel),
+    job.search ? `search ${job.search}` : (job.kind ?? kernel),
     job.submitter && `from ${job.submitter}`,
     job.keeper && `kept by ${job.keeper}`,
     job.standby && `standby ${job.standby.text}`,
     job.uncollected && `to collect it: zlb wait ${job.job}`,
+    isOpen(job) && !job.managed && `controlled by ${owner}`,
   ];
-  show(find(".about", card), about.filter(Boolean).join(" · ") + control);
+  show(find(".about", card), about.filter(Boolean).join(" · "));
   const link = Object.assign(find(".items-link", card), {
     hidden: !(job.calls && job.managed),
     href: `?job=${encodeURIComponent(job.job)}`,

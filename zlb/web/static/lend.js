@@ -8,6 +8,8 @@ import { chart, find, findInput, resize, show } from "./widgets.js";
 const INFO_MS = 5000;
 const SPEED_WINDOW_MS = 3000;
 const HISTORY_SAMPLES = 60;
+/** A WebAssembly module that only declares a function type with a SIMD vector. */
+const SIMD_PROBE = new Uint8Array([0, 97, 115, 109, 1, 0, 0, 0, 1, 5, 1, 96, 0, 1, 123]);
 
 /** @type {(() => void) | null} Ends the session or the wait for the next one. Null while stopped. */
 let release = null;
@@ -135,4 +137,5 @@ find("#controls").onsubmit = (event) => {
 find("#cores").onchange = () => release && start();
 addEventListener("pagehide", () => stop());
 showSpeed();
-refreshInfo();
+if (globalThis.WebAssembly?.validate(SIMD_PROBE)) refreshInfo();
+else stop("This browser cannot run searches, which need WebAssembly SIMD. Turn that on, or use another browser.");

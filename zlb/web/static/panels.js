@@ -193,7 +193,7 @@ function drawSidebar({ trackers, credit, events }) {
   table(find("#credit"), "Credit", credit.slice(0, CREDITED_MAX), [
     { title: "Peer", value: (row) => row.name, style: "peer" },
     { title: "Searched", value: (row) => format.count(row.integers), style: "number" },
-    { title: "Share", value: (row) => format.percent(Number(row.integers) / total, 1), style: "number" },
+    { title: "Reward", value: (row) => format.percent(Number(row.integers) / total, 1), style: "number" },
   ]);
   table(find("#events"), "Activity", events, [
     { title: "Time", value: (event) => format.time(event.at), style: "time" },
