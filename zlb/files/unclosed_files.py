@@ -38,8 +38,9 @@ def _watch_child(_pid: int) -> None:
 @atexit.register
 def name_unclosed() -> None:
     """It bypasses `logging` and `sys.stderr`, which may write to one of these files."""
-    while _writers:
-        _, file = _writers.popitem()
+    files = list(_writers.values())
+    _writers.clear()  # a spawned child calls this twice
+    for file in files:
         if not file.closed and sys.__stderr__:
             text = f"zlb: {file.path!r} is still open at exit, so it may not be saved: close it first"
             print(text, file=sys.__stderr__, flush=True)

@@ -19,7 +19,6 @@ from zlb.cli.commands.signals import stop_on_signals
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
 from zlb.cli.options.command import option
-from zlb.cli.options.types import ExistingPath
 from zlb.cli.output.status_line import StatusLine
 from zlb.core import humanize
 from zlb.core.endpoints import with_key
@@ -199,7 +198,7 @@ def get(addresses: tuple[str, ...], typed_target: str, quiet: bool) -> None:
 
 
 @files.command("put")
-@click.argument("sources", type=ExistingPath(dir_okay=True), nargs=-1, required=True)
+@click.argument("sources", type=types.ExistingPath(dir_okay=True), nargs=-1, required=True)
 @click.argument("address", metavar="ZLB://HOST/PATH")
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Show no progress.")
 @shared.keys_option("Network")
