@@ -1,16 +1,21 @@
 """`-` as the name of a file."""
 
 import hashlib
+import io
 import signal
 import socket
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
+from click import UsageError
 from click.testing import CliRunner
 
 from tests.support.processes import ENOUGH_S
 from zlb.cli.main import zlb
+from zlb.cli.options.standard_input import refuse_second_reader
+from zlb.search.word_search import WordSearch
 
 DIGEST = hashlib.md5(b"b").hexdigest()
 WORDS = "submit", "--local=1", "--algo=md5", f"--digest={DIGEST}", "--words"
@@ -84,3 +89,21 @@ def test_the_first_ctrl_c_ends_the_wait_for_words(environment):
         ours.sendall(b"a\n" * 2**21)  # more than the socket holds, so it has begun to read
         search.send_signal(signal.SIGINT)
         assert search.wait(ENOUGH_S) == 130
+
+
+def test_a_redirected_file_may_still_be_named_twice():
+    paths = [Path("/dev/stdin")] * 2
+    refuse_second_reader(paths)
+    with pytest.raises(UsageError):
+        refuse_second_reader([*paths, io.BytesIO()])
+
+
+@pytest.mark.slow
+def test_ctrl_c_after_the_words_have_been_read_stops_the_search_in_order(pipe, monkeypatch):
+    def interrupt_first(search, on_event, stop, run=WordSearch.__call__):
+        signal.raise_signal(signal.SIGINT)
+        assert stop.requested
+        return run(search, on_event, stop)
+
+    monkeypatch.setattr(WordSearch, "__call__", interrupt_first)
+    assert pipe(b"a\n", *WORDS, "-").stderr.startswith("j-")  # its summary

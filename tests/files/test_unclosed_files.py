@@ -22,7 +22,7 @@ def leave_open(name):
 @pytest.fixture
 def run(url, exported, environment):
     def run(code):
-        command = [sys.executable, "-c", START + code, url]
+        command = [sys.executable, "-c", START + code, url, START]
         done = subprocess.run(
             command, check=False, env=environment, capture_output=True, text=True, timeout=ENOUGH_S
         )
@@ -66,8 +66,11 @@ open_file("first", "w").close()
 child = multiprocessing.get_context("fork").Process(target=leave_open, args=["child"])
 child.start()
 child.join()
+child = multiprocessing.get_context("spawn").Process(target=exec, args=[sys.argv[2] + "leave_open('spawned')", {}])
+child.start()
+child.join()
 from zlb.calls.worker.clean_exit import exit_cleanly
 leave_open("worker")
 exit_cleanly()
 """
-    assert run(code) == ["/child", "/worker"]
+    assert run(code) == ["/child", "/spawned", "/worker"]

@@ -327,11 +327,13 @@ from gevent import monkey
 exec(sys.argv[1], vars(monkey))
 import socket
 from zlb.drivers.system.green_threads import adopt_socket
-from zlb.membership.ssh_tunnel import RemotePort, open_tunnel
-entrance = open_tunnel("lab1", None).open_entrance(RemotePort("127.0.0.1", int(sys.argv[2])))
+from zlb.membership import ssh_tunnel
+ssh_tunnel.HAS_IPC = sys.argv[3] != "forwards as on Windows"
+tunnel = ssh_tunnel.open_tunnel("lab1", None)
+entrance = tunnel.open_entrance(ssh_tunnel.RemotePort("127.0.0.1", int(sys.argv[2])))[len("ipc://") :]
 for _ in range(2):
-    with adopt_socket(socket.socket(socket.AF_UNIX)) as link:
-        link.connect(entrance.removeprefix("ipc://"))
+    with adopt_socket(socket.socket(socket.AF_UNIX if ssh_tunnel.HAS_IPC else socket.AF_INET)) as link:
+        link.connect(entrance if ssh_tunnel.HAS_IPC else ("127.0.0.1", int(entrance.partition(":")[2])))
         assert link.recv(1) == b"\\xff"
 """
 
@@ -343,6 +345,7 @@ for _ in range(2):
         ("patch_all()", "forbids forwarding"),
         ("patch_all(thread=False, select=False)", "forwards"),  # as `import grequests` does
         ("patch_all(thread=False, select=False)", "forbids forwarding"),
+        ("patch_all(thread=False, select=False)", "forwards as on Windows"),
         ("patch_thread()", "forwards"),
         ("patch_thread()", "forbids forwarding"),
     ],
@@ -350,7 +353,7 @@ for _ in range(2):
 def test_a_tunnel_works_however_much_gevent_has_patched(patching, server, lab, monkeypatch):
     pytest.importorskip("gevent")
     monkeypatch.setenv("SERVER", server)
-    command = [sys.executable, "-c", UNDER_GEVENT, patching, str(lab.port)]
+    command = [sys.executable, "-c", UNDER_GEVENT, patching, str(lab.port), server]
     done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=ENOUGH_S)
     assert (done.returncode, done.stderr) == (0, "")
 

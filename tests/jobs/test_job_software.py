@@ -12,6 +12,8 @@ from tests.support.wheels import configure_uv, make_wheel
 from zlb.calls.host.software_link import SoftwareLink
 from zlb.calls.pool.environments import NOT_COMPARED
 from zlb.calls.pool.worker_group import WorkerGroup
+from zlb.calls.runners import software_survey
+from zlb.calls.runners.peer_options import PeerRunOptions
 from zlb.calls.runners.software_answers import OwnSoftware, SoftwareAnswers
 from zlb.calls.runners.software_survey import SurveyOutcome
 from zlb.core.capacity import Needs
@@ -68,6 +70,19 @@ def test_a_job_carries_everything_only_if_no_peer_could_be_asked(own, tmp_path, 
     for wanted in asked:
         software._keep(wanted)
     assert [wanted.kind for wanted in software.gather(RunRules(), Needs(), True)] == kinds
+
+
+def test_the_survey_lets_its_announcement_name_a_remedy(monkeypatch):
+    connection = Mock()
+    monkeypatch.setattr(software_survey, "PeerConnection", lambda *_: connection)
+    connection.failure = ""
+    connection.call = lambda step: step(0)
+    connection.node.calls.peers.sessions = {
+        "lab": Mock(node="lab", is_volunteer=False, explain_misfit=lambda _: "")
+    }
+    connection.me = "laptop"
+    software_survey.SoftwareSurvey((), Path(), PeerRunOptions()).prepare(SETUP, Needs())
+    assert connection.node.calls.software_notices.origin is SETUP.package_origin
 
 
 def test_a_later_peer_gets_the_list_of_the_newest_platform_that_it_can_run():

@@ -71,6 +71,8 @@ class Search:
     start: int = choice(0, 999_000, 2**32 - 1000, rate=0.3)
     puzzle: int = choice(0, *range(1, 9), rate=0.4)
     """If not 0, `puzzles.py` draws a mask, a chain or a list of digests. This, `algo` and `prefix` are its seed."""
+    is_piped: bool = flag(0.4)
+    """Whether the word list comes on stdin."""
 
     @property
     def is_drawn(self) -> bool:
@@ -134,6 +136,7 @@ class Search:
                 self.words,
                 not (self.trackers or self.verify or self.hash_on or self.has_hub or self.is_disturbed),
             ),
+            (self.is_piped, self.words and self.client == "command"),
             (self.has_grid or self.trackers or self.target in PEER_TARGETS, self.peers),
             (self.peers_name_trackers or self.target in TRACKER_TARGETS, self.trackers),
             (is_quorum, self.uses_peers and working > 1),
@@ -176,7 +179,8 @@ class Search:
         trackers = {"--tracker": trackers[-1:], "every --tracker": trackers}.get(self.target, [])
         if self.client == "python":
             return ["python", "-c", self._make_program(peers, trackers, engine)], variables
-        candidates = f"--words={word_lists.FILE}" if self.words else f"--range={self.start}:+{SIZE}"
+        word_list = "-" if self.is_piped else word_lists.FILE
+        candidates = f"--words={word_list}" if self.words else f"--range={self.start}:+{SIZE}"
         words = ["zlb", "submit", candidates]
         words += self.drawn.options if self.is_drawn else [f"--algo={self.algo}"]
         words += [f"--{name}={value}" for name, value in self._make_options().items()]
@@ -189,6 +193,8 @@ class Search:
             words.append(f"--engine={engine}")
         if self.client == "detached":
             words.append("--detach")
+        if self.is_piped:
+            words = ["sh", "-c", f'cat {word_lists.FILE} | "$@"', "sh", *words]
         return words, variables
 
     def _make_program(self, peers: list[str], trackers: list[str], engine: str | None) -> str:
