@@ -125,7 +125,7 @@ class SubmitFlags(shared.Flags):
     digests: tuple[Path | IO[bytes], ...] | None = flag(
         type=FileOrStdin(),
         multiple=True,
-        help="Up to 2,000 digests, one per line; - is stdin. The search ends when each is found. Repeatable.",
+        help="Up to 2,000 digests, one per line; - is stdin. Ends when each is found. Repeatable.",
     )
     match: str | None = flag(
         "-m",
