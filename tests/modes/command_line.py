@@ -50,7 +50,7 @@ from tests.modes.kernels.failure_table import (
     BrokenSearch,
     draw_broken_search,
 )
-from tests.modes.kernels.runs import KernelRun, open_kernel_player
+from tests.modes.kernels.runs import RATES, KernelRun, RateRun, open_kernel_player
 from tests.modes.kernels.whole_searcher import WholeSearcher
 from tests.modes.kernels.whole_searches import WHOLE, WHOLE_PERIOD, WholeSearch, draw_whole_search
 from tests.modes.libraries import draw_module, run_examples
@@ -247,7 +247,7 @@ def list_kernel_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[st
             return BrokenSearch.from_json(text)
         if DETACHED in text:
             return DetachedSearch.from_json(text)
-        return (WholeSearch if WHOLE in text else KernelRun).from_json(text)
+        return (WholeSearch if WHOLE in text else single).from_json(text)
 
     def draw_search(seed: int) -> WholeSearch | DetachedSearch | BrokenSearch:
         is_its_turn = seed % BROKEN_PERIOD == BROKEN_SEED and DETACHED not in options.having
@@ -259,8 +259,10 @@ def list_kernel_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[st
     def select(kind: type) -> dict:
         return {name: run for name, run in drawn.items() if isinstance(run, kind)}
 
-    drawn = choose_scenarios(options, KernelRun, parse)
-    with open_kernel_player(options.checkout.resolve(), lab.root / "kernels", options.patience) as play:
+    single = RateRun if RATES in "".join([*options.having, *(options.replay or ())]) else KernelRun
+    drawn = choose_scenarios(options, single, parse)
+    home = lab.root / "kernels"
+    with open_kernel_player(options.checkout.resolve(), home, options.patience, single) as play:
         yield from list_trials(options, select(KernelRun), play)
     if not options.replay:
         period = 1 if {WHOLE, DETACHED, BROKEN} & set(options.having) else WHOLE_PERIOD

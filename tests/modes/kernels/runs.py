@@ -11,9 +11,13 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from tests.modes.kernels.programs import draw_kernel
+from tests.modes.kernels.long_texts import draw_long_text_kernel
+from tests.modes.kernels.programs import DrawnKernel, draw_kernel
 from tests.modes.outcomes import Difference
 from tests.modes.trial import Verdict
+
+RATES = "rates"
+RATIO_STEPS = (10, 2, 1, 0.8)
 
 
 @dataclass(frozen=True)
@@ -23,6 +27,10 @@ class KernelRun:
     seed: int
     omitted: tuple[int, ...] = ()
     servers = ()
+    player = "tests.modes.kernels.player"
+
+    def draw(self) -> DrawnKernel:
+        return draw_kernel(self.seed, self.omitted)
 
     def is_valid(self) -> bool:
         return True
@@ -36,9 +44,21 @@ class KernelRun:
         return cls(fields["seed"], tuple(fields.get("omitted", ())))
 
     def list_simplifications(self) -> Iterator[Callable[["KernelRun"], "KernelRun"]]:
-        for at in range(draw_kernel(self.seed).statements):
+        for at in range(self.draw().statements):
             if at not in self.omitted:
                 yield partial(_omit, at)
+
+
+class RateRun(KernelRun):
+    """A kernel whose rate is compared with Python's. That of every second seed has long texts."""
+
+    player = "tests.modes.kernels.rates"
+
+    def draw(self) -> DrawnKernel:
+        return draw_long_text_kernel(self.seed, self.omitted) if self.seed % 2 else super().draw()
+
+    def to_json(self) -> str:
+        return json.dumps({"seed": self.seed, "omitted": self.omitted, RATES: True})
 
 
 def _omit(at: int, run: KernelRun) -> KernelRun:
@@ -48,9 +68,11 @@ def _omit(at: int, run: KernelRun) -> KernelRun:
 def judge(run: KernelRun, report: dict) -> Verdict:
     said = "\n".join(report["warnings"])
     if report["fault"] or "internal error" in said:
-        drawn = draw_kernel(run.seed, run.omitted)
+        drawn = run.draw()
         script = f"{drawn.source}\n# with the parameters {drawn.params}"
         return Verdict([Difference("kernels", None, report["fault"], said=said)], script=script)
+    if isinstance(run, RateRun):
+        return Verdict([], remark=_describe_ratio(report["ratio"]))
     if "numba" in said:
         return Verdict([], remark="compiled by numba")
     return Verdict(
@@ -58,16 +80,22 @@ def judge(run: KernelRun, report: dict) -> Verdict:
     )
 
 
+def _describe_ratio(ratio: float | None) -> str:
+    if ratio is None:
+        return "raises too often to be timed"
+    return f"at least {next(step for step in RATIO_STEPS if ratio >= step)} times a plain loop's rate"
+
+
 @contextmanager
 def open_kernel_player(
-    checkout: Path, home: Path, patience_s: float
+    checkout: Path, home: Path, patience_s: float, kind: type[KernelRun]
 ) -> Iterator[Callable[[KernelRun], Verdict]]:
-    """Yield a function that plays a run in `player.py`, with the zlb of that checkout."""
+    """Yield a function that plays a run of that kind, with the zlb of that checkout."""
     home.mkdir()
     (home / "zlb").symlink_to(checkout / "zlb")
     (home / "tests").symlink_to(Path(__file__).parents[2])
     variables = {"HOME": str(home), "TMPDIR": str(home), "PYTHONPATH": str(home), "PATH": os.environ["PATH"]}
-    command = [sys.executable, "-P", "-c", "from tests.modes.kernels.player import main; main()"]
+    command = [sys.executable, "-P", "-c", f"from {kind.player} import main; main()"]
     players: list[subprocess.Popen] = []
 
     def stop() -> int:
