@@ -176,10 +176,13 @@ STRINGS = {
         *(
             "$u.replace('1', 'xy')",
             "$u[:9].replace('00', '')",
+            "$u.replace('1', $u[:3], $z)",
+            "'a=N;b=T;N'.replace('N', $u, $z).replace('T', $u)",
+            "($u + ':N' + 'N:' + $u).replace('NN', $u)",
             "$u.removeprefix('1')",
             "$u.removesuffix($u[-1:])",
         ),
-        *("($u + '0').split('0')[-2]", "ALPHABET[$i % 57] + $u"),
+        *("($u + '0').split('0')[-2]", "$u.split('10')[-1]", "ALPHABET[$i % 57] + $u"),
     ),
     "bytes": (
         "$y.hex()",
@@ -349,6 +352,12 @@ for one, two in zip($u, $u):
 
 for _ in range(n % 7):
     x += $y[:6]
+
+rows = ["", ""]
+while len(rows[0]) < 24:
+    rows[len(rows[1]) % 2 - 1] += $u[:3] + "."
+    rows[0] += "-"
+t = rows[0][20:] + rows[1]
 """,
     "hashes": """
 h = $h

@@ -51,7 +51,7 @@ GROWN_RECORDS_MAX = 5
 TEXT_ROOM = {64: 16, 128: 32, 256: 64, 512: 256}
 """The bytes by which a text may grow, for each width of its site. The last holds the bits of a SHA-256."""
 UNROLLING = "!0"
-"""The metadata of loops that may be unrolled. `program.py` defines it."""
+"""The metadata of loops that may be unrolled. `module.py` defines it."""
 
 
 @dataclass
@@ -61,7 +61,7 @@ class Findings:
     plan: Plan
     carried: dict[Site, dict[Variable, Type]] = field(default_factory=dict)
     """For each loop, the types of the variables that it changes."""
-    lengths: dict[tuple[Site, Variable, type], int] = field(default_factory=dict)
+    lengths: dict[tuple[Site, Hashable, type], int] = field(default_factory=dict)
     """For each text that grows in a loop, the bytes that it may have."""
     used_widths: dict[Site, int] = field(default_factory=dict)
     """The bits of each operation that may overflow."""
@@ -96,6 +96,7 @@ class Flow(Code):
     def __init__(self, place: Place, findings: Findings) -> None:
         super().__init__(place)
         self.findings = findings
+        self.kernel_file = place.file
         self.variables = {SERIAL: Value(Int(0, WORD_MAX), ("0",))}
         self.frames = frozenset({HEAP})
         self.is_stale = False
@@ -105,6 +106,8 @@ class Flow(Code):
         """Whether one of the user's loops has no constant length, so that most lanes of a vector might idle."""
         self.counts_digits = False
         """Whether the length of some number's text varies."""
+        self.joined_texts: dict[Value, tuple[Value, Value]] = {}
+        """The two parts of each text that was made by joining them."""
         self.routines: dict[Routine, str] = {}
         """The hash blocks that the code calls, with their names."""
         self.routines_size = 0
@@ -121,6 +124,11 @@ class Flow(Code):
         """Return by how many bytes a text may grow at the current site. Like an overflow, a longer one widens that."""
         width = self.findings.used_widths[self.site] = self.findings.plan.widths.get(self.site, WORD)
         return TEXT_ROOM[width]
+
+    def grant_length(self, key: Hashable, old: Text, new: Text) -> int:
+        """Return the bytes that a growing text may have at the current site. It gets more room only once."""
+        wanted = max(new.hi, (old.hi + self.find_room()) // 4 * 4)
+        return self.findings.lengths.setdefault((self.site, key, new.kind), wanted)
 
     def give_up_if_longer(self, is_longer: str) -> None:
         self.give_up_if(is_longer, "text that grows so long", Cause.LENGTH, frozenset({self.site}))
@@ -305,7 +313,7 @@ class Flow(Code):
         return self.emit(f"{'sext' if integer.bounds.lo < 0 else 'zext'} i{own} {bits} to i{width}")
 
     def _convert_text(self, value: Value, target: Text) -> Value:
-        """Only at the end of a loop's body can the target be shorter: see `_limit_length`."""
+        """Only for a text that grows can the target be shorter: see `grant_length`."""
         text = make_text(value.constant) if isinstance(value.type, Known) else value
         own = text.text
         length = text.parts[-1] if own.lo < own.hi else str(own.lo)
@@ -363,18 +371,20 @@ class Flow(Code):
                 carried[key] = join(carried.get(key, joined), joined)
                 self.is_stale = True
 
-    def _limit_length(self, key: Variable, first: Type, last: Type, joined: Type) -> Type:
-        """A text that still grows in a loop gets more room once. Return `joined` with that length."""
-        before = {one.kind: one.hi for one in list_options(first) if isinstance(one, Text)}
-        after = {one.kind: one.hi for one in list_options(last) if isinstance(one, Text)}
+    def _limit_length(self, key: Hashable, first: Type, last: Type, joined: Type) -> Type:
+        """Return `joined` with the room of each text that still grows in a loop, also within a tuple."""
+        before = {one.family: one for one in list_options(first)}
+        after = {one.family: one for one in list_options(last)}
         options = list(list_options(joined))
         for at, option in enumerate(options):
-            if isinstance(option, Text) and option.kind in before.keys() & after.keys():
-                old, new = before[option.kind], after[option.kind]
-                if new > old:
-                    wanted = max(new, (old + self.find_room()) // 4 * 4)
-                    hi = self.findings.lengths.setdefault((self.site, key, option.kind), wanted)
-                    options[at] = replace(option, hi=max(old, hi))
+            old, new = before.get(option.family), after.get(option.family)
+            if isinstance(option, Text) and isinstance(old, Text) and isinstance(new, Text):
+                if new.hi > old.hi:
+                    options[at] = replace(option, hi=max(old.hi, self.grant_length(key, old, new)))
+            elif isinstance(option, Record) and isinstance(old, Record) and isinstance(new, Record):
+                columns = enumerate(zip(old.items, new.items, option.items, strict=True))
+                items = (self._limit_length((key, option.family, place), *types) for place, types in columns)
+                options[at] = replace(option, items=tuple(items))
         return options[0] if len(options) == 1 else Union(tuple(options))
 
 

@@ -6,20 +6,22 @@ import os
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
 from zlb.kernels.functions.compiler import floats, integers, operators
 from zlb.kernels.functions.compiler.calls import Bodies, Calls
-from zlb.kernels.functions.compiler.code import PathEnded, Place
+from zlb.kernels.functions.compiler.code import Cause, PathEnded, Place
 from zlb.kernels.functions.compiler.constants import lift, load_variable
-from zlb.kernels.functions.compiler.flow import Findings, Flow
+from zlb.kernels.functions.compiler.flow import TEXT_ROOM, Findings, Flow
 from zlb.kernels.functions.compiler.module import Module, assemble
 from zlb.kernels.functions.compiler.plans import Plan
 from zlb.kernels.functions.compiler.values import (
     WORD_MAX,
     Float,
     Int,
+    Site,
     Untranslatable,
     Value,
     describe_type,
@@ -60,7 +62,20 @@ class Translator:
         self.place = place
 
     def translate(self, plan: Plan) -> Program:
-        """Raise `Untranslatable` if the kernel is too complex."""
+        """Raise `Untranslatable` if the kernel is too complex.
+
+        If no path reaches a result, a loop may lack the room for the length at which it ends. Its texts get more.
+        """
+        program = self._settle_types(plan)
+        while not program.can_finish and (wider := _widen_texts(program.flow)):
+            plan = replace(plan, widths={**plan.widths, **wider})
+            try:
+                program = self._settle_types(plan)
+            except Untranslatable:  # the narrower program knows its obstacle better
+                break
+        return program
+
+    def _settle_types(self, plan: Plan) -> Program:
         findings = Findings(plan)
         for _ in range(PASSES_MAX):
             items = [kind.item for kind in findings.lists.values()]
@@ -84,6 +99,13 @@ class Translator:
             flow.do(f"ret i64 {flow.dispatch(partial(_convert_result, flow), result).parts[0]}")
             can_finish = True
         return Program(flow, can_finish)
+
+
+def _widen_texts(flow: Flow) -> dict[Site, int]:
+    """Return the next width of each site at which a text may outgrow its room, if there is one."""
+    sites = [site for reason in flow.reasons if reason.cause is Cause.LENGTH for site in reason.origins]
+    wider = {site: 2 * flow.findings.used_widths[site] for site in sites}
+    return {site: width for site, width in wider.items() if width in TEXT_ROOM}
 
 
 def _convert_result(flow: Flow, result: Value) -> Value:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 import numpy as np
@@ -25,6 +26,7 @@ from zlb.kernels.functions.compiler.values import (
     List,
     Record,
     Text,
+    Type,
     Value,
     make_int,
     read_constant,
@@ -87,8 +89,11 @@ def get_item(flow: Flow, container: Value, key: Value) -> Value:
 
 def set_item(flow: Flow, container: Value, key: Value, item: Value) -> Value:
     if isinstance(container.type, List):
-        memory.write_list(flow, container, _check_index(flow, container, key).parts[0], item)
+        index = _check_index(flow, container, key).parts[0]
+        memory.write_list(flow, container, index, _limit_growth(flow, container.type.item, item))
         return NONE
+    if isinstance(container.type, Letters):
+        flow.give_up("a change of the sorted letters of a string")
     if not isinstance(container.type, Array) or not container.type.is_writable:
         flow.give_up(f"a change of a {container.type.kind.__name__} that the kernel has not made")
     if isinstance(key.type, Record) and key.type.kind is tuple and key.type.items:
@@ -143,6 +148,15 @@ def take_slice(flow: Flow, whole: Value, *bounds: Value) -> Value:
     if strings.is_text(whole):
         return flow.dispatch(partial(strings.take_slice, flow, whole), *bounds)
     return flow.inline(library.take_slice, whole, *bounds)
+
+
+def _limit_growth(flow: Flow, old: Type | None, item: Value) -> Value:
+    """After `rows[i] += letter`, each pass would otherwise find the list's texts longer."""
+    new = item.type
+    if not (isinstance(old, Text) and isinstance(new, Text) and new.hi > old.hi):
+        return item
+    granted = flow.grant_length(None, old, new)
+    return item if new.hi <= granted else flow.convert(item, replace(new, lo=0, hi=granted))
 
 
 def _read_text(sequence: Value) -> Value:

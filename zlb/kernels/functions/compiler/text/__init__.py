@@ -3,6 +3,7 @@
 words.py        rows of bytes in 32-bit words
 strings.py      constants, joining, slices and comparison
 scans.py        searching, counting and classes of characters
+replacing.py    `replace`
 digits.py       integers as digits, and back
 formats.py      format specifications, `%` and `str.format`
 binary.py       encodings, `to_bytes` and `struct`

@@ -9,6 +9,9 @@ from typing import Any
 
 from zlb.kernels.functions.compiler.library import MISSING, unsupported
 
+CHUNK = 8
+"""The bytes of a text that `replace` and `split` take at a time."""
+
 
 def list_spaces(text: Any) -> Any:
     """Return the characters that `strip` removes by default."""
@@ -108,29 +111,42 @@ def remove_suffix(text: Any, suffix: Any, /) -> Any:
     return text[: len(text) - len(suffix)] if text.endswith(suffix + text[:0]) else text
 
 
-def replace(text: Any, old: Any, new: Any, /) -> Any:
+def replace(text: Any, old: Any, new: Any, count: Any, /) -> Any:
+    """Appending moves the whole result, so it grows by a chunk at a time."""
     if type(old) is not type(text) or type(new) is not type(text) or not old:
         unsupported("replace() with these arguments")
     result, skipped = text * 0, 0
-    for at, _ in enumerate(text):
-        if skipped > 0:
-            skipped -= 1
-        elif text[at : at + len(old)] == old:
-            result, skipped = result + new, len(old) - 1
-        else:
-            result += text[at : at + 1]
+    for number, _ in enumerate(text[::CHUNK]):  # unlike a range, a short text is unrolled
+        window, chunk = text[number * CHUNK :][: CHUNK + len(old) - 1], text * 0
+        for at, _ in enumerate(window[:CHUNK]):
+            if skipped > 0:
+                skipped -= 1
+            elif count != 0 and window[at : at + len(old)] == old:
+                chunk, skipped, count = chunk + new, len(old) - 1, count - (count > 0)
+            else:
+                chunk += window[at : at + 1]
+        result += chunk
     return result
 
 
 def split(text: Any, sep: Any) -> Any:
+    """`find` compares all places of its text, so it gets a chunk at a time."""
     if type(sep) is not type(text) or not sep:
         unsupported("split() with this separator")
-    parts, first = [], 0
-    while (end := text.find(sep, first)) >= 0:
-        parts.append(text[first:end])
-        first = end + len(sep)
-    parts.append(text[first:])
+    parts, first, searched = [], 0, 0
+    while first <= len(text):
+        found = text[searched:][: CHUNK + len(sep) - 1].find(sep)
+        if found < 0 and searched + CHUNK < len(text):
+            searched += CHUNK
+            continue
+        end = len(text) if found < 0 else searched + found
+        parts.append(fit_room(text[first:end]))
+        first = searched = end + len(sep)
     return parts
+
+
+def fit_room(text: Any) -> Any:
+    """Return a text in the room of one that grows, because it is probably much shorter than its type."""
 
 
 def make_bytes(source: Any = b"", /, encoding: Any = MISSING) -> Any:

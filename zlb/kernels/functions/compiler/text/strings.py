@@ -10,7 +10,7 @@ from typing import Any
 from zlb.kernels.functions.compiler import integers, memory, numbers
 from zlb.kernels.functions.compiler.code import FALSE, TRUE, Cause, PathEnded
 from zlb.kernels.functions.compiler.constants import lift
-from zlb.kernels.functions.compiler.flow import Flow
+from zlb.kernels.functions.compiler.flow import TEXT_ROOM, Flow
 from zlb.kernels.functions.compiler.integers import ONE, ZERO
 from zlb.kernels.functions.compiler.text import words
 from zlb.kernels.functions.compiler.values import (
@@ -145,6 +145,18 @@ def read_count(flow: Flow, value: Value) -> Value:
     return integers.assume(flow, count, 0, room)
 
 
+def fit_room(flow: Flow, text: Value, /) -> Value:
+    """See `library.fit_room`. After the largest room, the text keeps its own."""
+    text, room = open_text(flow, text), flow.find_room()
+    if room == max(TEXT_ROOM.values()):
+        return text
+    length = measure(flow, text)
+    flow.give_up_if_longer(integers.compare(flow, "gt", length, make_int(room)))
+    return build(
+        flow, text.type.kind, integers.assume(flow, length, 0, room), read_row(text), text.text.codes
+    )
+
+
 def concatenate(flow: Flow, a: Value, b: Value) -> Value:
     a = open_text(flow, a, allows_utf8=True)
     b = open_text(flow, b, a.type.kind, allows_utf8=True)
@@ -155,7 +167,24 @@ def concatenate(flow: Flow, a: Value, b: Value) -> Value:
     size = length.bounds.hi
     pairs = zip(words.fit(read_row(a), size), words.move(flow, read_row(b), offset, 1, size), strict=True)
     row = [words.compute(flow, "or", *pair) for pair in pairs]
-    return build(flow, a.type.kind, length, row, a.text.codes | b.text.codes)
+    joined = build(flow, a.type.kind, length, row, a.text.codes | b.text.codes)
+    flow.joined_texts[joined] = a, b
+    return joined
+
+
+def list_pieces(flow: Flow, text: Value) -> list[Value]:
+    """Return the texts from which a text was joined. Constants that follow each other are one piece."""
+    pieces: list[Value] = []
+    waiting = [text]
+    while waiting:
+        piece = waiting.pop()
+        if read_plain(piece) is VARYING and piece in flow.joined_texts:
+            waiting += reversed(flow.joined_texts[piece])
+        elif pieces and VARYING not in (read_plain(pieces[-1]), read_plain(piece)):
+            pieces[-1] = concatenate(flow, pieces[-1], piece)
+        else:
+            pieces.append(piece)
+    return pieces
 
 
 def repeat(flow: Flow, text: Value, times: Value) -> Value:

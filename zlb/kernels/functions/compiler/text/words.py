@@ -110,21 +110,25 @@ def fit(row: Sequence[str], size: int) -> list[str]:
 def move(flow: Flow, row: Sequence[str], distance: Value, direction: int, size: int) -> list[str]:
     """Move the bytes to the end (`direction` 1) or to the start (-1), and return the first `size`.
 
-    This is a barrel shifter, with a stage for each bit of the distance that varies.
+    This is a barrel shifter, with a stage for each bit of the distance that varies. The short steps come where the row
+    is short: first if it moves to the end, and last if it moves to the start.
     """
     count, whole = -(-size // 4), distance.bounds.lo // 4
     placed = {at + direction * whole: word for at, word in enumerate(row)}
     rest = compute(flow, "sub", narrow(flow, distance), 4 * whole)
-    for bit in reversed(range(2, (distance.bounds.hi - 4 * whole).bit_length())):
+    stages = range(2, (distance.bounds.hi - 4 * whole).bit_length())
+    if direction > 0:
+        placed = _move_within_words(flow, placed, rest, direction, count)
+    for bit in stages[::direction]:
         step, is_set = 1 << bit - 2, test(flow, "ne", compute(flow, "and", rest, 1 << bit), 0)
         needed = range(count if direction > 0 else count + step)
         placed = {
             at: pick(flow, is_set, placed.get(at - direction * step, "0"), placed.get(at, "0"))
             for at in needed
         }
-    bits = chain(flow, rest, ("and", 3), ("shl", 3))
-    pairs = ((placed.get(at, "0"), placed.get(at - direction, "0")) for at in range(count))
-    return [_funnel(flow, own, neighbour, bits, direction) for own, neighbour in pairs]
+    if direction < 0:
+        placed = _move_within_words(flow, placed, rest, direction, count)
+    return [placed[at] for at in range(count)]
 
 
 def cut(flow: Flow, row: Sequence[str], length: Value) -> list[str]:
@@ -164,6 +168,17 @@ def flag_range(flow: Flow, word: str, first: int, last: int) -> str:
     has_reached = compute(flow, "add", low, (0x80 - first) * EACH)
     is_beyond = chain(flow, low, ("add", (0x7F - last) * EACH), ("or", word))
     return chain(flow, is_beyond, ("xor", ONES), ("and", has_reached), ("and", 0x80 * EACH))
+
+
+def _move_within_words(
+    flow: Flow, placed: dict[int, str], distance: str, direction: int, count: int
+) -> dict[int, str]:
+    """Move the bytes by the distance modulo four, and return the first `count` words."""
+    bits = chain(flow, distance, ("and", 3), ("shl", 3))
+    return {
+        at: _funnel(flow, placed.get(at, "0"), placed.get(at - direction, "0"), bits, direction)
+        for at in range(count)
+    }
 
 
 def _funnel(flow: Flow, own: str, neighbour: str, bits: str, direction: int) -> str:
