@@ -16,6 +16,7 @@ from tests.modes.kernels.texts import HEAD
 from zlb.kernels.function_kernel import prepare_promptly
 from zlb.kernels.functions import loop_choice, native_loop, text_loops
 from zlb.kernels.functions.background import Background
+from zlb.kernels.functions.compiler.text import strings
 from zlb.kernels.functions.compiler.vectors import lanes
 from zlb.kernels.functions.sources import collect_sources
 from zlb.kernels.interface import KernelError
@@ -159,6 +160,10 @@ def test_a_digest_as_a_number_stays_in_lanes(compiled):
         "return len((n * 50).to_bytes(1))",
         "return len('%d %d' % (n,))",
         "return str(n).index('3') + 1",
+        "return len('aba'.replace('a', str(n), 2**63))",
+        "return len('aba'.replace('a', str(n), 1.0))",
+        "return len('aba'.replace('', str(n)))",
+        "return len('aba'.replace('a', b'%d' % n))",
         "GENESIS.nonce = n; return GENESIS.nonce",
     ],
 )
@@ -174,6 +179,83 @@ def test_a_text_that_grows_in_a_loop_gets_more_room():
     check_compiled(
         "text = ''\nfor step in range(n):\n    text += str(step % 10)\nreturn fold(text.encode()) + 1"
     )
+
+
+@pytest.mark.parametrize(
+    "loop",
+    [
+        "while len(s) < 256: s += chr(65 + (n + len(s)) % 26)",
+        "while True:\n s = str(n % 10) + s\n if n < 0: print(n)\n if len(s) == 40: break",
+        "for k in range(40): s += str((n + k) % 10)\ns = s[39]",
+        "s = str(n)\nwhile len(s) < 100: s += s[::-1]",
+        "while len(s) < 60:\n while len(s) % 20 < 19: s += str(n % 10)\n s += '.'",
+        "block = Block('')\nwhile len(block.data) < 40: block.data += str(n)\ns = block.data",
+        "pair = '', 0\nwhile len(pair[0]) < 256: pair = pair[0] + str(n % 10), 1\ns = pair[0]",
+        "box = ['']\nwhile len(box[0]) < 256: box[0] += str(n % 10)\ns = box[0]",
+        "x = KEY\nwhile len(x) < 80: x += bytes([n])\ns = str(fold(x))",
+        "s = '0' * (n * n % 1009 - n * n % 1009 + 40)\ns = s[39] + str(n)",
+    ],
+    ids=[
+        "while",
+        "break",
+        "index",
+        "doubling",
+        "nested",
+        "attribute",
+        "tuple",
+        "list",
+        "constant",
+        "product",
+    ],
+)
+def test_a_text_gets_the_room_that_its_loop_needs_to_end(loop):
+    check_compiled(f"s = ''\n{loop}\nreturn fold(s.encode()) + 1", count=20, vectors="scalar")
+
+
+@pytest.mark.parametrize(("size", "obstacle"), [(24, "the method `title`"), (600, "text that grows so long")])
+def test_the_obstacle_after_a_growing_text_is_named(size, obstacle, compiled):
+    report = play(f"s = ''\nwhile len(s) < {size}: s += str(n % 10)\nreturn len(s.title())", count=3)
+    assert obstacle in report["warnings"][0]
+    assert compiled == []
+
+
+TEMPLATE = "nonce=NONCE;caf\xe9;" * 2 + "x" * 300 + "time=TIME;NONCE"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "TEMPLATE.replace('NONCE', str(n))",
+        "TEMPLATE.replace('NONCE', str(n), 2).replace('TIME', str(n // 7), -1).replace(';', '', 3)",
+        "(f'{n}NO' + 'NCE' + TEMPLATE).replace('NONCE', str(n), True).replace('TIME', str(n), 0)",
+        "TEMPLATE.encode().replace(b'TIME', b'%d' % n).hex()",
+    ],
+)
+def test_a_template_of_any_length_is_filled_while_compiling(text):
+    check_compiled(f"return fold({text}.encode())", 90, 20, "scalar", outside=f"TEMPLATE = {TEMPLATE!r}")
+
+
+@pytest.mark.parametrize(
+    "expressions",
+    [
+        [
+            "('a' + s + 'b').replace('ab', '-')",
+            "f'1{m}1'.replace('11', 'x')",
+            "'1-1-1'.replace('1', s, m % 5 - 1)",
+        ],
+        ["(s + '1' * 12).replace('111', '-', m % 6 - 1)", "s[:3].replace(s[:1] or '-', '')"],
+        ["'|'.join((s + '1' * 19 + s).split('111'))", "len((s + s).split('9'))"],
+    ],
+    ids=["joined", "counted", "split"],
+)
+def test_replace_and_split_find_matches_across_pieces_and_chunks(expressions):
+    check_compiled(choose_among(expressions), count=40 * len(expressions), vectors="scalar")
+
+
+def test_a_part_of_a_split_may_be_as_long_as_any_text(monkeypatch, compiled):
+    monkeypatch.setattr(strings, "TEXT_ROOM", {64: 16})
+    check_compiled("return len((str(n) + ':' + 'x' * 20).split(':')[1])", count=3, vectors="scalar")
+    assert len(compiled) == 1
 
 
 def test_the_bits_of_a_sha256_fit_a_growing_text():
@@ -211,6 +293,50 @@ def test_methods_and_properties_are_compiled_and_sent(tmp_path):
     assert player.play(drawn) == {"fault": "", "warnings": [], "left": 0}
     sources = "".join(collect_sources(player.load_puzzle(drawn, tmp_path).function))
     assert all(f"def {name}(" in sources for name in ("__init__", "separate", "header", "of"))
+
+
+def test_a_subclass_has_private_names_of_its_own():
+    classes = """
+        class _Base:
+            def __init__(self, __start):
+                self.__nonce = __start
+            def __scale(self):
+                def __twice(): return 2 * self.__nonce
+                return __twice()
+            def read(self):
+                return self.__scale()
+
+        class Derived(_Base):
+            def change(self):
+                self.__nonce = 1000
+                return self.read() + self.__nonce
+    """
+    check_compiled("return Derived(n).change()", outside=classes)
+
+
+def test_the_setter_of_a_property_is_compiled_and_sent(tmp_path):
+    outside = """
+        class Counter:
+            @property
+            def value(self): return self._half * 2
+            @value.setter
+            def value(self, whole): self._half = whole // 2
+    """
+    drawn = draw("counter = Counter()\ncounter.value = n\nreturn counter.value", outside=outside)
+    assert player.play(drawn) == {"fault": "", "warnings": [], "left": 0}
+    assert "whole // 2" in "".join(collect_sources(player.load_puzzle(drawn, tmp_path).function))
+
+
+@pytest.mark.parametrize(
+    ("line", "obstacle"),
+    [
+        ("GENESIS.nonce = n", "`nonce` of an object that the kernel has not made"),
+        ("Block('').header = n", "`header`, which is a property"),
+        ("sorted(str(n))[0] = 'x'", "the sorted letters of a string"),
+    ],
+)
+def test_a_warning_says_why_a_change_is_not_compiled(line, obstacle):
+    assert obstacle in play(line, count=3)["warnings"][0]
 
 
 def test_a_hash_object_from_outside_is_explained():
@@ -288,7 +414,7 @@ def test_idle_lanes_neither_divide_nor_read():
 
 def test_a_short_job_compiles_nothing_and_a_later_one_uses_the_cache(tmp_path, monkeypatch, compiled):
     monkeypatch.setenv("ZLB_KERNEL_DIR", str(tmp_path / "cache"))
-    monkeypatch.setattr(loop_choice, "COMPILING_S", None)
+    monkeypatch.setattr(loop_choice, "COMPILING_S", math.inf)
     monkeypatch.setattr(text_loops, "PYTHON_FIRST_NS", math.inf)
     puzzle = player.load_puzzle(draw("return str(n).count('7') == 2"), tmp_path)
     count_calls = partial(player.count_python_calls, lambda: list_hits(search, 0, 100))
@@ -343,7 +469,7 @@ def finish_compiling():
 def sweep(tmp_path, monkeypatch):
     """Return what prepares a job's search with a kernel of two parameters, and an empty cache."""
     monkeypatch.setenv("ZLB_KERNEL_DIR", str(tmp_path / "cache"))
-    monkeypatch.setattr(loop_choice, "COMPILING_S", None)
+    monkeypatch.setattr(loop_choice, "COMPILING_S", math.inf)
     monkeypatch.setattr(loop_choice, "VARIABLES_NS", math.inf)
     source = "import zlb\n@zlb.kernel\ndef puzzle(n, key=0, prefix=''):\n return f'{prefix}{key}{n}'.count('7') == 3"
     puzzle = player.load_puzzle(DrawnKernel(source, {}, [], 0), tmp_path)

@@ -305,7 +305,9 @@ class LoopChoice:
         return True
 
     def _warn(self, reason: Reason, consequence: str) -> None:
-        self.warnings += (f"{name_place(*reason.place)}: zlb cannot compile {reason.what}, {consequence}",)
+        file, line, callee = reason.place
+        what = f"{reason.what} within {callee}" if callee else reason.what
+        self.warnings += (f"{name_place(file, line)}: zlb cannot compile {what}, {consequence}",)
 
 
 def _choose_variant() -> CpuVariant:

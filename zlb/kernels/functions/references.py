@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dis
 import random
+import re
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -13,6 +14,7 @@ from typing import Any, NamedTuple
 from zlb.kernels.functions.user_function import UserFunction
 
 ASSIGNMENTS = {"STORE_GLOBAL", "STORE_DEREF", "STORE_ATTR"}
+INSTALLED = re.compile(r"-packages[/\\]([^/\\.]+)")
 
 
 class Reference(NamedTuple):
@@ -57,6 +59,12 @@ def is_library(module_name: object) -> bool:
     """Return whether a module is part of Python, or of a package that the compiler knows only by its interface."""
     package = str(module_name).partition(".")[0]
     return package in sys.stdlib_module_names or package in ("numpy", "numba")
+
+
+def name_package(file: str) -> str | None:
+    """Return the installed package or module that a file belongs to; None if it is not installed."""
+    names = INSTALLED.findall(file)
+    return names[-1] if names else None
 
 
 def name_random_function(value: object) -> str | None:
@@ -129,12 +137,18 @@ def _list_methods(kind: type, attributes: frozenset[str]) -> tuple[list[Referenc
     methods = []
     for base in kind.__mro__:
         for name, member in () if is_library(base.__module__) else list(vars(base).items()):
-            function: Any = member.fget if type(member) is property else member
-            function = function.__func__ if type(function) in (staticmethod, classmethod) else function
-            if type(function) is FunctionType and "-packages" not in function.__code__.co_filename:
-                methods.append(Reference(name, function))
+            functions = [one for one in _unwrap(member) if type(one) is FunctionType]
+            methods += [
+                Reference(name, one) for one in functions if not name_package(one.__code__.co_filename)
+            ]
     names = (name for _, method in methods for code in _list_code(method.__code__) for name in code.co_names)
     return methods, attributes.union(names)
+
+
+def _unwrap(member: Any) -> tuple[Any, ...]:
+    if type(member) is property:
+        return member.fget, member.fset
+    return (member.__func__,) if type(member) in (staticmethod, classmethod) else (member,)
 
 
 def _select(variables: Mapping[str, Any], names: frozenset[str]) -> list[Reference]:

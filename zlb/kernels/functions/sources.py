@@ -10,6 +10,7 @@ import __future__
 import ast
 import dis
 import inspect
+import re
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
@@ -24,6 +25,7 @@ RECEIVED_MAX = 4096
 """Texts of other processes that are kept. A worker outlives many searches."""
 INCIDENTAL = {"NOP", "EXTENDED_ARG", "PUSH_NULL", "PRECALL", "NOT_TAKEN"}
 """Instructions that may depend on the rest of the file, for example on which names it imports."""
+FUNCTION_IN_NAME = re.compile(r"[^.]+\.<locals>\.")
 _received: dict[str, None] = {}
 """The oldest first."""
 
@@ -54,6 +56,7 @@ def _find(code: CodeType) -> tuple[str, Definition] | None:
     wanted = _describe(code)
     for text in _list_candidates(code):
         definition = _parse(text, code.co_firstlineno)
+        _mangle_private_names(definition, code)
         if _name(definition) == code.co_name and _describe(_compile_like(definition, code)) == wanted:
             return text, definition
     return None
@@ -94,6 +97,29 @@ def _parse(text: str, first_line: int) -> Definition:
     tree = ast.parse(f"if True:\n{text}" if is_indented else f"\n{text}")
     definition = next(node for node in ast.walk(tree) if isinstance(node, Definition))
     return ast.increment_lineno(definition, first_line - 2)
+
+
+def _mangle_private_names(definition: Definition, code: CodeType) -> None:
+    """Spell `__x` as Python does within a class, so that a subclass has its own. `_find` checks the result."""
+    classes = FUNCTION_IN_NAME.sub("", code.co_qualname).split(".")[:-1]
+    owner = classes[-1].lstrip("_") if classes else ""
+
+    def mangle(name: str) -> str:
+        is_private = owner and name.startswith("__") and not name.endswith("__")
+        return f"_{owner}{name}" if is_private else name
+
+    for node in ast.walk(definition):
+        match node:
+            case ast.Attribute():
+                node.attr = mangle(node.attr)
+            case ast.Name():
+                node.id = mangle(node.id)
+            case ast.arg():
+                node.arg = mangle(node.arg)
+            case ast.Global() | ast.Nonlocal():
+                node.names = list(map(mangle, node.names))
+            case ast.FunctionDef() if node is not definition:
+                node.name = mangle(node.name)
 
 
 def _name(definition: Definition) -> str:

@@ -48,6 +48,8 @@ class Place(NamedTuple):
 
     file: str
     line: int
+    callee: str = ""
+    """The function of an installed package that this line calls, while that function is translated."""
 
 
 class Reason(NamedTuple):

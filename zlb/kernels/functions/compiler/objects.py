@@ -72,13 +72,17 @@ def create(flow: Flow, kind: type) -> Value:
 
 def store(flow: Flow, name: str, owner: Value, value: Value) -> Value:
     kind = owner.type.kind
-    is_hidden = is_stand_in(kind) and not flow.is_in_library
-    if (
-        not isinstance(owner.type, Instance)
-        or is_hidden
-        or inspect.isdatadescriptor(_find_in_class(kind, name))
-    ):
-        flow.give_up(f"a change of the attribute `{name}` of an object that the kernel has not made")
+    what = f"a change of the attribute `{name}`"
+    if isinstance(owner.type, Known):
+        flow.give_up(f"{what} of an object that the kernel has not made")
+    if not isinstance(owner.type, Instance) or (is_stand_in(kind) and not flow.is_in_library):
+        flow.give_up(f"{what} of a {kind.__name__}")
+    shared = _find_in_class(kind, name)
+    if type(shared) is property and type(shared.fset) is FunctionType:
+        flow.inline(shared.fset, owner, value)
+        return NONE
+    if inspect.isdatadescriptor(shared):
+        flow.give_up(f"{what}, which is a {type(shared).__name__}")
     _require_latest(flow, owner)
     flow.variables[HEAP, (owner.type, name)] = require_data(value)
     return NONE

@@ -14,11 +14,10 @@ from zlb.kernels.functions.compiler.code import Cause, Place
 from zlb.kernels.functions.compiler.constants import lift
 from zlb.kernels.functions.compiler.flow import Flow, Label
 from zlb.kernels.functions.compiler.values import UNBOUND, Site, Value, list_options, require_data
-from zlb.kernels.functions.references import read_closure
+from zlb.kernels.functions.references import name_package, read_closure
 from zlb.kernels.functions.sources import Definition
 
 LIBRARIES = {f"{__package__}.{name}" for name in ("library", "text.library", "twister")}
-COMPREHENSIONS = (ast.GeneratorExp, ast.ListComp, ast.SetComp, ast.DictComp)
 
 
 class LoopLabels(NamedTuple):
@@ -44,17 +43,25 @@ class Scope:
     consume: Callable[[Value], None] | None = None
     """In a generator, translates what its consumer does with an item."""
     loops: list[LoopLabels] = field(default_factory=list)
+    caller: Place | None = field(init=False, default=None)
+    """In a function of an installed package, the user's line that has led to it."""
+
+    def __post_init__(self) -> None:
+        place = self.flow.place
+        package = name_package(self.function.__code__.co_filename)
+        if not self.is_library and package not in (None, name_package(self.flow.kernel_file)):
+            self.caller = place._replace(callee=place.callee or f"`{self.function.__name__}` of {package}")
 
     @property
     def is_library(self) -> bool:
         return is_written_here(self.function)
 
     def enter(self, node: ast.expr | ast.stmt) -> None:
-        """Attribute the next instructions to a node. Those of the library keep the line of the user's call."""
+        """Attribute the next instructions to a node. Those of any library keep the line of the user's call."""
         self.flow.site = (*self.frame, id(node))
         self.flow.is_in_library = self.is_library
         if not self.flow.is_in_library:
-            self.flow.place = Place(self.function.__code__.co_filename, node.lineno)
+            self.flow.place = self.caller or Place(self.function.__code__.co_filename, node.lineno)
 
     def load(self, name: str) -> Value:
         frame = self._find_frame(name)
