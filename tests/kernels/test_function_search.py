@@ -8,9 +8,11 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from textwrap import dedent
+from unittest.mock import patch
 
 import cloudpickle
 import numpy as np
+import psutil
 import pytest
 
 from tests.modes.kernels.player import count_python_calls, review_at_once
@@ -46,6 +48,40 @@ def test_python_computes_what_nothing_compiles_after_a_warning(load):
     assert list_hits(search, 3000) == [n for n in range(3000) if puzzle(n, 7)]
     (warning,) = search.warnings
     assert warning.startswith("mine.py, line 5: zlb cannot compile") and "plain Python" in warning
+
+
+PACKAGE = """
+def read(n):
+    try:
+        return int(n)
+    except ValueError:
+        return 0
+
+def is_odd(n):
+    return any(read(one) % 2 for one in [n])
+
+def apply(function, n):
+    return function(n)
+"""
+
+
+@pytest.mark.parametrize(
+    ("call", "own_folder", "said"),
+    [
+        ("is_odd(n)", "", "mine.py, line 4: zlb cannot compile `try:` within `is_odd` of maths, so"),
+        ("apply(lambda m: id(m), n)", "", "mine.py, line 4: zlb cannot compile `id`, so"),
+        ("is_odd(n)", "site-packages/maths", "odd.py, line 3: zlb cannot compile `try:`, so"),
+    ],
+)
+def test_a_warning_names_the_line_that_calls_an_installed_package(tmp_path, call, own_folder, said):
+    package = tmp_path / "site-packages" / "maths"
+    package.mkdir(parents=True)
+    (package / "odd.py").write_text(PACKAGE)
+    own = tmp_path / own_folder / "mine.py"
+    own.write_text(f"import zlb\n@zlb.kernel\ndef puzzle(n: int):\n return {call}")
+    functions = runpy.run_path(str(package / "odd.py"))
+    with patch.object(loop_choice, "is_hopeless", lambda *_: True):
+        assert runpy.run_path(str(own), functions)["puzzle"].prepare({}).warnings[0].startswith(said)
 
 
 def test_numba_is_not_loaded_for_a_kernel_that_it_would_refuse(load, tmp_path):
@@ -501,11 +537,69 @@ def test_a_job_begins_in_python_while_its_kernel_compiles(load, monkeypatch):
     assert (search.warnings, search.is_mostly_python) == ((), False)
 
 
+def test_a_stopped_job_does_not_wait_for_the_compiler(load, monkeypatch):
+    may_compile, compile_now = threading.Event(), native_loop.NativeLoop.compile
+    monkeypatch.setattr(loop_choice, "COMPILING_S", 3600)
+    monkeypatch.setattr(
+        native_loop.NativeLoop, "compile", lambda loop: may_compile.wait(250) and compile_now(loop)
+    )
+    search = prepare_promptly(load("@zlb.kernel()\ndef puzzle(n: int): return n % 7 == 3"), {})
+    flag = np.zeros(1, np.uint8)
+    with ThreadPoolExecutor(1) as threads:
+        try:
+            found = threads.submit(search.search, 0, 11, flag, 9)
+            wait_until(found.running)
+            flag[0] = 1
+            assert found.result(60).stopped_at == 0
+        finally:
+            may_compile.set()
+
+
+@pytest.mark.parametrize("can_start", [True, False])
+def test_another_process_compiles_a_long_module_if_it_can(load, tmp_path, monkeypatch, can_start):
+    monkeypatch.setenv("ZLB_KERNEL_DIR", str(tmp_path / "cache"))
+    monkeypatch.setattr(loop_choice, "COMPILING_S", 3600)
+    monkeypatch.setattr(native_loop, "BRIEF_LINES_MAX", 0)
+    monkeypatch.setattr(sys, "executable", sys.executable if can_start else str(tmp_path / "missing"))
+    with patch.object(native_loop, "optimise", wraps=native_loop.optimise) as optimise:
+        search = prepare_promptly(load("@zlb.kernel()\ndef puzzle(n: int): return n % 7 == 3"), {})
+        assert count_python_calls(partial(list_hits, search, 11)) == ([3, 10], 0)
+    assert optimise.called != can_start
+
+
+def test_the_compilers_process_ends_with_the_program(tmp_path):
+    (tmp_path / "endless.py").write_text(
+        dedent("""
+            import os, threading
+            from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS
+
+            class Spec:
+                name, variant = "endless", VARIANTS["generic"]
+
+                def build(self):
+                    with open("pid", "w") as file:
+                        print(os.getpid(), file=file)
+                    threading.Event().wait(300)
+        """)
+    )
+    program = (
+        "import endless; from zlb.kernels.functions import background, compiler_process\n"
+        "background.Background(lambda: compiler_process.fill_cache(endless.Spec())); input()"
+    )
+    noted = tmp_path / "pid"
+    with subprocess.Popen([sys.executable, "-c", program], cwd=tmp_path, stdin=subprocess.PIPE) as parent:
+        wait_until(lambda: noted.exists() and noted.read_text())
+        child = psutil.Process(int(noted.read_text()))
+        parent.communicate(b"\n", 60)
+    assert parent.returncode == 0
+    wait_until(lambda: not child.is_running() or child.status() == psutil.STATUS_ZOMBIE)
+
+
 def test_a_program_may_end_while_numba_compiles(load, tmp_path):
     load(f"@zlb.kernel\ndef puzzle(n: int): return {NEEDS_NUMBA} == n")
     program = (
         "import mine, numba, threading; from zlb.kernels.functions import loop_choice\n"
-        "loop_choice.COMPILING_S, began = 0, threading.Event()\n"
+        "loop_choice.PREPARING_S, began = 0, threading.Event()\n"
         "from llvmlite.binding import ffi; ffi.register_lock_callback(began.set, lambda: None)\n"
         "mine.puzzle.prepare({}, is_prompt=True); began.wait()"
     )

@@ -57,6 +57,11 @@ class PythonTurns:
         if not self.evict(threading.get_ident()):
             raise TurnInterrupted
 
+    @property
+    def is_free(self) -> bool:
+        """Whether no thread has the turn or waits for it."""
+        return not self._is_wanted
+
     def interrupt(self, thread: int) -> None:
         """End that thread's turn or its wait, as Ctrl-C would. Do nothing if it has neither.
 

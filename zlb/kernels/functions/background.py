@@ -9,6 +9,8 @@ from collections.abc import Callable
 
 from llvmlite import binding
 
+from zlb.kernels.hashes.codegen import compile_cache
+
 
 class Background(threading.Thread):
     """It starts at once. It has its caller's context, in which NumPy keeps its treatment of errors."""
@@ -20,6 +22,8 @@ class Background(threading.Thread):
 
 @atexit.register
 def _keep_out_of_llvm() -> None:
-    """The process would crash if it destroyed LLVM under such a thread. This waits only for its present call."""
+    """The process would crash if it destroyed LLVM under such a thread. This waits only for brief work."""
     if any(isinstance(thread, Background) for thread in threading.enumerate()):
+        compile_cache.await_compiler()
+        atexit.unregister(compile_cache.await_compiler)  # it would wait for a thread that is kept out
         binding.ffi.lib._lock.__enter__()

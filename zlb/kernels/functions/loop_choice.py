@@ -10,7 +10,8 @@ that cost the most decides what is tried next:
     lanes that loop for too long      code without lanes
     a construct that is not compiled  numba, if it can compile the kernel
 
-If nothing helps and Python takes most of the time, the search says so.
+If nothing helps and Python takes most of the time, the search says so. It also does if Python wins a race against the
+compiled code: see `race.py`.
 
 Parameters are compiled as constants, which makes a division several times as fast. A sweep would then compile for each
 of its searches, however short. So parameters that differ from the kernel's first search begin as variables, whose
@@ -20,7 +21,7 @@ A sweep over texts or globals needs new code for each search. If one has ended b
 treated like a kernel that cannot be compiled: it asks for processes, and compiles `POSTPONED_NS` later.
 
 A thread of its own compiles, because neither LLVM nor numba can be interrupted. A *prompt* search, as a job's is,
-waits `COMPILING_S` for it, and then goes on with the code that it has, or in Python.
+waits `COMPILING_S` for it unless it is stopped, and then goes on with the code that it has, or in Python.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from time import perf_counter_ns
+from time import monotonic, perf_counter_ns
 from types import FunctionType
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
@@ -45,12 +46,17 @@ from zlb.kernels.functions.compiler.values import Int, Site, Unsettled, Untransl
 from zlb.kernels.functions.loops import Loop, PythonLoop
 from zlb.kernels.functions.native_loop import NativeLoop
 from zlb.kernels.functions.numba_prospects import explain_doubt, is_hopeless
+from zlb.kernels.functions.race import Race
 from zlb.kernels.functions.sources import find_definition
 from zlb.kernels.functions.text_loops import WAITING, TextLoops
 from zlb.kernels.functions.user_function import UserFunction, name_place
 from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS, CpuVariant, read_environment
+from zlb.kernels.python_turns import python_turn
 
 COMPILING_S = 4.0
+PREPARING_S = 0.5
+"""The part of that wait in which a new search cannot be stopped. Most first code is ready by then."""
+POLL_S = 0.02
 REVIEW_NS = 30_000_000
 """Python's time after which its share is reviewed. Compiling again takes a few times as long."""
 PYTHON_SHARE_MAX = 0.1
@@ -84,7 +90,7 @@ _unpaid_places: set[tuple[str, int]] = set()
 class LoopChoice:
     """The loop of one search, and what Python's share of the time says about it.
 
-    The threads that search read `loop`, and report to `account`. One of them at a time starts `_compiler`, under
+    The threads that search ask `choose_loop`, and report to `account`. One of them at a time starts `_compiler`, under
     `_lock`. While that runs, it alone changes the other attributes.
     """
 
@@ -113,11 +119,45 @@ class LoopChoice:
         self._searched_ns = self._waited_ns = 0
         self._may_end_in_python = kernel.place in _unpaid_places
         self.loop: Loop = PythonLoop(Reason(Cause.UNSUPPORTED, "this function", self._translator.place))
+        self._raced_loop: Loop = self.loop
+        self._race = Race()
+        """That of `_raced_loop`. New code begins a new one."""
+        self._winner = PythonLoop(
+            Reason(Cause.UNUSUAL, "this function to faster code", self._translator.place)
+        )
+        """Stands for Python while that is faster than `loop`."""
         self._start_compiler(self._choose_first)
+        self._compiler.join(PREPARING_S)
 
     def _start_compiler(self, step: Callable[[], None]) -> None:
+        self._compiler_began_s = monotonic()
         self._compiler = Background(partial(self._take_step, step))
-        self._compiler.join(COMPILING_S if self._is_prompt else None)
+        if not self._is_prompt:
+            self._compiler.join()
+
+    def await_compiler(self, stop_flag: memoryview) -> None:
+        while self._compiler.is_alive() and not stop_flag[0]:
+            if monotonic() - self._compiler_began_s >= COMPILING_S:
+                return
+            self._compiler.join(POLL_S)
+
+    def choose_loop(self) -> tuple[Loop, Race]:
+        """Return the loop for the next batch, and the race to which that is reported.
+
+        Python runs in one thread at a time. So even code that has lost serves the threads that would wait for it.
+        """
+        with self._lock:
+            loop = self.loop
+            if loop is not self._raced_loop:
+                self._raced_loop, self._race = loop, Race()
+            race = self._race
+            if not race.is_python_faster or self._compiler.is_alive():
+                return loop, race
+            if self._plan.variables:
+                self._start_compiler(partial(self._rebuild, variables=()))
+                return loop, race
+            self._settle_for_python(race.obstacle or self._winner.reason)
+            return (self._winner if python_turn.is_free and not race.is_due else loop), race
 
     def _take_step(self, step: Callable[[], None]) -> None:
         try:
@@ -235,7 +275,7 @@ class LoopChoice:
         if isinstance(program, Reason):
             return PythonLoop(program)
         try:
-            return NativeLoop(program, self._arena_bytes)
+            return NativeLoop(program, self._arena_bytes, may_outlive_search=self._is_prompt)
         except Exception as error:  # noqa: BLE001 - see `_explain`
             return PythonLoop(self._explain(error))
 
@@ -272,7 +312,8 @@ class LoopChoice:
 
     def _settle_for_python(self, reason: Reason) -> None:
         if not self.is_mostly_python:
-            self._warn(reason, f"so plain Python computes most of {self._kernel.name}, which is slower")
+            remark = "" if reason is self._winner.reason else ", which is slower"
+            self._warn(reason, f"so plain Python computes most of {self._kernel.name}{remark}")
             self.is_mostly_python = True
 
     def _widen(self, reason: Reason) -> dict[Site, int] | None:

@@ -22,6 +22,13 @@ class Batch(NamedTuple):
     integers: Sequence[int]
     results: Sequence[int]
     reasons: Sequence[Reason]
+    compiled_ns: int | None = None
+    """The CPU time of the compiled code; None if there is none yet for these integers."""
+
+    @property
+    def first_reason(self) -> Reason | None:
+        """That of the first integer that is left to Python; None if there is none."""
+        return next((self.reasons[-1 - result] for result in self.results if result < 0), None)
 
 
 class Runner(Protocol):

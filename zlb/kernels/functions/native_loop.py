@@ -10,11 +10,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
+from time import thread_time_ns
 from typing import Any
 
 import numpy as np
 from llvmlite import binding
 
+from zlb.kernels.functions import compiler_process
 from zlb.kernels.functions.compiler.division import replace_runtime_divisions
 from zlb.kernels.functions.compiler.module import BLOCK, Frame
 from zlb.kernels.functions.compiler.program import Program
@@ -26,6 +28,8 @@ from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS, CpuVariant
 IS_X86 = platform.machine() in ("x86_64", "AMD64")
 FILES_MAX = 1000
 """Each edit and each set of parameters may make a file of a few KiB. The oldest beyond this number are deleted."""
+BRIEF_LINES_MAX = 4000
+"""LLVM needs less than a second for a module of so many lines."""
 
 
 @dataclass(frozen=True)
@@ -79,8 +83,8 @@ def _inline_routines(module: Any, routines: Any, builder: Any) -> None:
 class NativeLoop:
     """A kernel as machine code; implements `Loop`."""
 
-    def __init__(self, program: Program, arena_bytes: int) -> None:
-        """This does not compile yet."""
+    def __init__(self, program: Program, arena_bytes: int, may_outlive_search: bool = False) -> None:
+        """This does not compile yet. `may_outlive_search` says that the search does not wait for that."""
         self.arena_bytes = arena_bytes
         self._uses_arena = program.flow.uses_arena
         self._targets = program.flow.addresses
@@ -89,6 +93,7 @@ class NativeLoop:
         text, routines, self._reasons, self.lanes = program.format_module(IS_X86)
         digest = hashlib.sha256((text + routines).encode()).hexdigest()
         self._spec = FunctionSpec(digest, text, program.flow.findings.plan.variant, routines=routines)
+        self._needs_process = may_outlive_search and (text + routines).count("\n") > BRIEF_LINES_MAX
 
     @property
     def is_cached(self) -> bool:
@@ -98,6 +103,8 @@ class NativeLoop:
         """Return this loop, which can then be opened."""
         if not self.is_cached:
             _delete_old_files()
+            if self._needs_process:
+                compiler_process.fill_cache(self._spec)
         _provide_symbols()
         code = compile_cache.load_once(self._spec)
         if code is None:
@@ -120,9 +127,10 @@ class NativeLoop:
         def run(start: int, stop: int, hits_max: int, records_max: int) -> Batch:
             frame.start, frame.count = start, stop - start
             frame.hits_max, frame.records_max = min(hits_max, records_max), records_max
+            began_ns = thread_time_ns()
             tested = self._code.call(ctypes.addressof(frame))
             integers, results = buffers["records"][: frame.record_count].T.tolist()
-            return Batch(start + tested, integers, results, self._reasons)
+            return Batch(start + tested, integers, results, self._reasons, thread_time_ns() - began_ns)
 
         return run, lambda: frame.progress
 

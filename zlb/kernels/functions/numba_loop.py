@@ -15,6 +15,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from time import thread_time_ns
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -94,6 +95,7 @@ class NumbaLoop:
 
         def run(start: int, stop: int, hits_max: int, records_max: int) -> Batch:
             limits = min(hits_max, records_max), records_max
+            began_ns = thread_time_ns()
             try:
                 tested, count = self._find(
                     start, stop - start, stop_flag, records, progress, *limits, *self._values
@@ -108,8 +110,9 @@ class NumbaLoop:
                     )
                     with suppress(NumbaRefused):  # it can then only go on as it is
                         self._find = self._compile([guarded])
+                    began_ns = thread_time_ns()
             integers, results = records[:count].T.tolist()
-            return Batch(start + tested, integers, results, self._reasons)
+            return Batch(start + tested, integers, results, self._reasons, thread_time_ns() - began_ns)
 
         return run, lambda: int(progress[0])
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from functools import partial
-from time import perf_counter_ns
+from time import perf_counter_ns, thread_time_ns
 from types import FunctionType
 from typing import Any
 
+import numpy as np
+
 from zlb.kernels.functions.loop_choice import LoopChoice
-from zlb.kernels.functions.loops import RECORDS_MAX, Batch
+from zlb.kernels.functions.loops import RECORDS_MAX, Batch, Loop
 from zlb.kernels.functions.user_function import DIGEST, INTEGERS_MAX, UserFunction
 from zlb.kernels.interface import Found, Hit, KernelError, make_hits
 from zlb.kernels.long_integers import Position
@@ -51,31 +53,35 @@ class FunctionSearch:
     def _search(self, start: int, stop: int, stop_flag: Any, hits_max: int, position: Position) -> Found:
         flag = memoryview(stop_flag)
         hits: list[Hit] = []
-        loop = self._choice.loop
-        run, count_tested = loop.open(stop_flag)
+        loop: Loop | None = None
+        repeat = partial(self._repeat, flag, position)
         # Batches begin small, so that Python raises its exception before compiled code goes on, perhaps for ever.
         records_max = 1
         while start < stop and len(hits) < hits_max and not flag[0]:
-            if loop is not self._choice.loop:
-                loop = self._choice.loop
+            self._choice.await_compiler(flag)
+            chosen, race = self._choice.choose_loop()
+            if chosen is not loop:
+                loop = chosen
                 run, count_tested = loop.open(stop_flag)
+            first, end = start, min(stop, start + race.limit_batch())
             began_ns = perf_counter_ns()
             position.follow_compiled(start, count_tested)
-            batch = run(start, stop, hits_max - len(hits), records_max)
+            batch = run(start, end, hits_max - len(hits), records_max)
             integers = position.follow_python(batch.integers)
             compiled_ns = perf_counter_ns() - began_ns
-            result = next((one for one in batch.results if one < 0), 0)
-            with python_turn if result else nullcontext():
-                began_ns = perf_counter_ns()
-                if result:
+            reason = batch.first_reason
+            with python_turn if reason else nullcontext():
+                began_ns, began_cpu_ns = perf_counter_ns(), thread_time_ns()
+                if reason:
                     start = self._finish_batch(batch, integers, flag, hits, hits_max)
                 else:
                     start = _take_hits(batch, hits, hits_max)
                 finishing_ns = perf_counter_ns() - began_ns
+                finishing_cpu_ns = thread_time_ns() - began_cpu_ns
+            if start == batch.stopped_at and len(hits) < hits_max:
+                race.report(first, batch, finishing_cpu_ns, repeat)
             position.clear()
-            self._choice.account(
-                loop, batch.reasons[-1 - result] if result else None, compiled_ns, finishing_ns
-            )
+            self._choice.account(loop, reason, compiled_ns, finishing_ns)
             records_max = max(
                 1, min(RECORDS_MAX, 2 * records_max, records_max * TURN_NS // (finishing_ns + 1))
             )
@@ -101,6 +107,19 @@ class FunctionSearch:
             if len(hits) == hits_max:
                 return n + 1
         return batch.stopped_at
+
+    def _repeat(self, flag: memoryview, position: Position, integers: list[int]) -> bool:
+        """See `race.Repeat`. Whatever only Python would say about these integers is no part of the search."""
+        compute = self._compute
+        try:
+            with np.errstate(all="ignore"):
+                for n in position.follow_python(integers):
+                    if flag[0]:
+                        return False
+                    compute(n)
+        except Exception:  # noqa: BLE001 - such as a lack of memory, or a difference of numba's: Python has lost
+            return False
+        return True
 
     def _look_up(self, known: dict[int, int], n: int) -> Any:
         return known.get(n) or self._compute(n)

@@ -66,7 +66,9 @@ class TextLoops:
             loop = chosen
             run_loop, _ = opened[loop]
             batch = run_loop(start, min(stop, integers.hi + 1), hits_max, records_max)
-            return batch._replace(reasons=[WAITING] * len(batch.reasons)) if loop is self.meanwhile else batch
+            if loop is self.meanwhile:
+                return batch._replace(reasons=[WAITING] * len(batch.reasons), compiled_ns=None)
+            return batch
 
         def count_tested() -> int:
             _, count = opened[loop]

@@ -67,7 +67,7 @@ class Loop:
 
 
 @atexit.register
-def _await_compiler() -> None:
+def await_compiler() -> None:
     """A search may end while another slot still compiles. The process would crash if it destroyed LLVM under that."""
     if _compiling.acquire(timeout=EXIT_WAIT_S):
         _compiling.release()

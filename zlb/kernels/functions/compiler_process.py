@@ -1,0 +1,47 @@
+"""Compiles a long module in a child process, which puts its code into the cache.
+
+LLVM cannot be interrupted, and a process would crash if it ended during one of its calls. So a program has to wait for
+a thread that compiles, whereas this child ends as soon as its parent does.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import pickle
+import subprocess
+import sys
+import threading
+
+from zlb.kernels.hashes.codegen import compile_cache
+
+log = logging.getLogger(__name__)
+
+PROGRAM = f"import sys; sys.path[:] = sys.argv[1:]; from {__name__} import main; main()"
+
+
+def fill_cache(spec: compile_cache.Spec) -> None:
+    """If that fails, the cache still lacks the code. The caller then compiles it, and meets any error itself."""
+    command = [sys.executable, "-P", "-c", PROGRAM, *map(str, sys.path)]
+    quiet = subprocess.DEVNULL
+    try:
+        # It has its own session, so that Ctrl-C does not hand its work back to a parent that is about to end.
+        with subprocess.Popen(
+            command, bufsize=0, stdin=subprocess.PIPE, stdout=quiet, stderr=quiet, start_new_session=True
+        ) as child:
+            assert child.stdin is not None
+            pickle.dump(spec, child.stdin)
+            child.wait()
+    except OSError as error:
+        log.debug("cannot compile in another process: %s", error)
+
+
+def main() -> None:
+    spec = pickle.load(sys.stdin.buffer)
+    threading.Thread(target=_end_with_parent, daemon=True).start()
+    compile_cache.load_once(spec)
+
+
+def _end_with_parent() -> None:
+    os.read(sys.stdin.fileno(), 1)
+    os._exit(0)

@@ -1,0 +1,114 @@
+"""Finds out whether plain Python is faster than a kernel's compiled code.
+
+No rule on types can tell: Python searches and copies a long text in C, and compiled code moves it through registers.
+So the two race. Python repeats integers that compiled code has just decided, and stops as soon as it falls behind,
+which usually takes a millisecond. The repetition has no side effects, because compiled code leaves those to Python,
+and its results are dropped. Only CPU time counts, so a busy machine favours neither.
+
+    resting ── the rest is over ──► racing ── Python falls behind, or keeps ahead for `RACE_NS` ──► resting, for longer
+
+A verdict holds only until the next one, as later integers may have other costs or other code.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from itertools import filterfalse, islice
+from time import thread_time_ns
+
+from zlb.kernels.functions.compiler.code import Reason
+from zlb.kernels.functions.loops import Batch
+from zlb.kernels.python_turns import python_turn
+
+FIRST_REST_NS = 300_000_000
+"""By then `LoopChoice` has reviewed any code that it might improve."""
+REST_GROWTH = 4
+INTEGERS_MIN = 1024
+"""Those before the first race. Python cannot stop within an integer, and may need a hundred times as long for it."""
+RACE_NS = 60_000_000
+"""Several ticks of the coarsest CPU clock, which is that of Windows."""
+HEAD_START_NS = 1_000_000
+"""Python's first calls of a function are slow."""
+FACTOR = 1.1
+"""Python wins only if it is so many times as fast."""
+STEP_MAX = 1024
+"""Python looks at the clock after one integer, and then after twice as many each time, up to this number."""
+
+Repeat = Callable[[list[int]], bool]
+"""Computes integers in Python. Returns whether it has finished them all."""
+
+
+class Race:
+    """The races between Python and one loop. The threads of a search report their batches to it."""
+
+    def __init__(self) -> None:
+        self.is_python_faster = False
+        """The latest verdict."""
+        self.obstacle: Reason | None = None
+        """Why the code has left most integers of its latest heat to Python, if it has."""
+        self._lock = threading.Lock()
+        """Held by the thread that reports. The others do not wait for it: their batches are not counted."""
+        self._searched_ns = self._searched_count = 0
+        self._due_ns = FIRST_REST_NS
+        self._integers_per_ns = 0.0
+        """The rate of the latest batch with compiled code."""
+        self._raced_ns = 0
+        """The length of the present race, in the time of the search with compiled code."""
+        self._lead_ns = 0.0
+        """How far Python is ahead in it, although its time is multiplied by `FACTOR`."""
+
+    @property
+    def is_due(self) -> bool:
+        return self._searched_ns >= self._due_ns and self._searched_count >= INTEGERS_MIN
+
+    def limit_batch(self) -> int:
+        """Return how many integers the next batch may have, so that slow code does not run far beyond its rest."""
+        wanted_ns = max(self._due_ns - self._searched_ns, RACE_NS)
+        estimate = int(self._integers_per_ns * wanted_ns)
+        return max(INTEGERS_MIN, min(estimate, self._searched_count))
+
+    def report(self, start: int, batch: Batch, finishing_ns: int, repeat: Repeat) -> None:
+        """Count a batch that Python has finished in that CPU time, and race on its integers if that is due."""
+        if not self._lock.acquire(blocking=False):
+            return
+        try:
+            count, total_ns = batch.stopped_at - start, (batch.compiled_ns or 0) + finishing_ns
+            is_compiled = batch.compiled_ns is not None
+            if is_compiled:
+                self._integers_per_ns = count / (total_ns + 1)
+            if is_compiled and self.is_due:
+                self._run_heat(start, batch, total_ns, finishing_ns, repeat)
+            elif is_compiled or self.is_python_faster:
+                self._searched_ns += total_ns
+                self._searched_count += count
+        finally:
+            self._lock.release()
+
+    def _run_heat(self, start: int, batch: Batch, total_ns: int, finishing_ns: int, repeat: Repeat) -> None:
+        """Race on one batch. Python is charged for what it has computed already, and earns the rest as it goes."""
+        left = {n for n, result in zip(batch.integers, batch.results, strict=True) if result < 0}
+        decided = filterfalse(left.__contains__, range(start, batch.stopped_at))
+        decided_count = batch.stopped_at - start - len(left)
+        self.obstacle = batch.first_reason if len(left) > decided_count else None
+        allowed_ns = total_ns - FACTOR * finishing_ns
+        used_ns, repeated_count = 0.0, 0
+        while step := list(islice(decided, min(repeated_count + 1, STEP_MAX))):
+            with python_turn:
+                began_ns = thread_time_ns()
+                has_finished = repeat(step)
+                used_ns += FACTOR * (thread_time_ns() - began_ns)
+            repeated_count += len(step)
+            earned_ns = allowed_ns * repeated_count / decided_count
+            if not has_finished or used_ns > self._lead_ns + earned_ns + HEAD_START_NS:
+                self._end_race(is_python_faster=False)
+                return
+        self._raced_ns += total_ns
+        self._lead_ns += allowed_ns - used_ns
+        if self._raced_ns >= RACE_NS:
+            self._end_race(is_python_faster=self._lead_ns > 0)
+
+    def _end_race(self, is_python_faster: bool) -> None:
+        self.is_python_faster = is_python_faster
+        self._due_ns = REST_GROWTH * self._searched_ns
+        self._raced_ns, self._lead_ns = 0, 0.0
