@@ -10,7 +10,7 @@ import pytest
 
 from tests.modes.kernels import player
 from tests.modes.kernels.programs import DrawnKernel
-from zlb.kernels.functions import loop_choice, native_loop, race, search
+from zlb.kernels.functions import loop_choice, native_loop, race, search, text_loops
 from zlb.kernels.functions.loops import Batch
 from zlb.kernels.functions.race import FIRST_REST_NS, Race
 from zlb.kernels.python_turns import python_turn
@@ -25,6 +25,7 @@ class Track:
         self.race, self.repeated = Race(), []
         self.compiled_ns, self.python_ns, self._is_left = compiled_ns, python_ns, is_left
         self.searched_ns = self.repeating_ns = self._start = 0
+        self.is_stopped = False
         monkeypatch.setattr(race, "thread_time_ns", lambda: self.repeating_ns)
 
     def search(self, duration_ns):
@@ -45,7 +46,7 @@ class Track:
     def _repeat(self, integers):
         self.repeated += integers
         self.repeating_ns += sum(map(self.python_ns, integers))
-        return True
+        return not self.is_stopped
 
 
 @pytest.fixture
@@ -64,7 +65,7 @@ def test_python_wins_only_if_it_is_clearly_faster(track, python_ns, wins):
 def test_lost_races_cost_little(track, python_ns):
     kernel = track(100_000, lambda n: python_ns)
     kernel.search(5000 * MS)
-    assert 0 < kernel.repeating_ns < kernel.searched_ns / 40
+    assert 0 < kernel.repeating_ns < kernel.searched_ns / 25
 
 
 def test_a_short_search_and_one_of_few_integers_have_no_race(track):
@@ -96,6 +97,33 @@ def test_code_that_gives_up_after_much_work_loses(track):
     assert track(50_000, lambda n: 50_000, is_left=lambda n: True).search(600 * MS)
 
 
+def test_one_short_batch_does_not_decide(track):
+    kernel = track(1000, lambda n: 100)
+    kernel.search(FIRST_REST_NS)
+    kernel.race.report(0, Batch(3, [], [], [], MS), 0, lambda integers: True)
+    assert kernel.race.is_due and not kernel.race.is_python_faster
+
+
+def test_a_former_lead_does_not_count(track):
+    kernel = track(100_000, lambda n: 10_000)
+    assert kernel.search(500 * MS)
+    kernel.python_ns = lambda n: 120_000
+    assert not kernel.search(1500 * MS)
+
+
+def test_a_stopped_heat_decides_nothing(track):
+    kernel = track(100_000, lambda n: 10_000)
+    kernel.is_stopped = True
+    assert not kernel.search(600 * MS)
+    kernel.is_stopped = False
+    assert kernel.search(100 * MS)
+
+
+def test_python_loses_if_it_fails_where_compiled_code_has_a_result(track):
+    kernel = track(100_000, lambda n: 1 // 0)
+    assert not kernel.search(500 * MS) and not kernel.race.is_due
+
+
 def test_each_verdict_is_reviewed(track):
     kernel = track(100_000, lambda n: 50_000)
     assert kernel.search(500 * MS)
@@ -113,12 +141,12 @@ def slowed(tmp_path, monkeypatch):
     monkeypatch.setattr(race, "thread_time_ns", lambda: 0)
     monkeypatch.setattr(search, "thread_time_ns", lambda: 0)
 
-    def prepare(body, *earlier, **params):
+    def prepare(body, *earlier, is_prompt=False, **params):
         source = f"import numpy as np, zlb\n@zlb.kernel\ndef puzzle(n, key=7):\n return {body}"
         puzzle = player.load_puzzle(DrawnKernel(source, {}, [], 0), tmp_path)
         for one in earlier:
             puzzle.prepare(one)
-        return puzzle.prepare(params)
+        return puzzle.prepare(params, is_prompt=is_prompt)
 
     return prepare
 
@@ -170,6 +198,23 @@ def test_code_that_has_lost_races_again(slowed, monkeypatch):
     count_in_python(prepared, 100)
     monkeypatch.setattr(native_loop, "thread_time_ns", lambda: 0)
     assert count_in_python(prepared, 100) == ([7], 0)
+
+
+@pytest.mark.slow
+def test_a_range_without_hits_is_interrupted_for_a_race(slowed):
+    prepared = slowed("n == 2**40")
+    count_in_python(prepared, 9000)
+    assert prepared.is_mostly_python
+
+
+@pytest.mark.slow
+def test_code_that_only_waits_for_the_code_with_text_does_not_race(slowed, monkeypatch, tmp_path):
+    monkeypatch.setenv("ZLB_KERNEL_DIR", str(tmp_path / "cache"))
+    monkeypatch.setattr(text_loops, "PYTHON_FIRST_NS", math.inf)
+    monkeypatch.setattr(loop_choice, "COMPILING_S", math.inf)
+    player.review_at_once(monkeypatch.setattr)
+    prepared = slowed("n % 2 == 0 and str(n) == '77'", is_prompt=True)
+    assert (count_in_python(prepared, 9000), prepared.warnings) == (([], 4500), ())
 
 
 @pytest.mark.slow

@@ -595,6 +595,27 @@ def test_the_compilers_process_ends_with_the_program(tmp_path):
     wait_until(lambda: not child.is_running() or child.status() == psutil.STATUS_ZOMBIE)
 
 
+def test_a_program_does_not_wait_for_a_compiler_that_it_keeps_out_of_llvm():
+    """The cache's handler for the exit runs last, and the thread takes the cache's lock between the two."""
+    program = """
+        import atexit, threading
+        from llvmlite import binding
+        from zlb.kernels.hashes.codegen import compile_cache
+        compile_cache.EXIT_WAIT_S, may_begin, has_begun = 3600, threading.Event(), threading.Event()
+        atexit.register(lambda: may_begin.set() or has_begun.wait())
+        from zlb.kernels.functions.background import Background
+
+        def compile_late():
+            may_begin.wait()
+            with compile_cache._compiling:
+                has_begun.set()
+                binding.parse_assembly("")
+
+        Background(compile_late)
+    """
+    subprocess.run([sys.executable, "-c", dedent(program)], timeout=60, check=True)
+
+
 def test_a_program_may_end_while_numba_compiles(load, tmp_path):
     load(f"@zlb.kernel\ndef puzzle(n: int): return {NEEDS_NUMBA} == n")
     program = (

@@ -252,8 +252,14 @@ def test_replace_and_split_find_matches_across_pieces_and_chunks(expressions):
     check_compiled(choose_among(expressions), count=40 * len(expressions), vectors="scalar")
 
 
+def test_a_replace_that_no_room_can_hold_is_not_compiled(compiled):
+    report = play("return len(('1' * 300 + str(n)).replace('11', 'xy', n))", count=3)
+    assert "replace() in a text of more than 256 bytes" in report["warnings"][0]
+    assert compiled == []
+
+
 def test_a_part_of_a_split_may_be_as_long_as_any_text(monkeypatch, compiled):
-    monkeypatch.setattr(strings, "TEXT_ROOM", {64: 16})
+    monkeypatch.setattr(strings, "ROOM_MAX", 16)
     check_compiled("return len((str(n) + ':' + 'x' * 20).split(':')[1])", count=3, vectors="scalar")
     assert len(compiled) == 1
 

@@ -136,6 +136,7 @@ class LoopChoice:
             self._compiler.join()
 
     def await_compiler(self, stop_flag: memoryview) -> None:
+        """Called before each batch. Unlike a wait under `_lock`, this one ends when the search is stopped."""
         while self._compiler.is_alive() and not stop_flag[0]:
             if monotonic() - self._compiler_began_s >= COMPILING_S:
                 return

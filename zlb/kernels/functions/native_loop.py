@@ -84,7 +84,7 @@ class NativeLoop:
     """A kernel as machine code; implements `Loop`."""
 
     def __init__(self, program: Program, arena_bytes: int, may_outlive_search: bool = False) -> None:
-        """This does not compile yet. `may_outlive_search` says that the search does not wait for that."""
+        """This does not compile yet. `may_outlive_search` says that the search may end during that."""
         self.arena_bytes = arena_bytes
         self._uses_arena = program.flow.uses_arena
         self._targets = program.flow.addresses

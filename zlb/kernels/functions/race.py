@@ -2,7 +2,7 @@
 
 No rule on types can tell: Python searches and copies a long text in C, and compiled code moves it through registers.
 So the two race. Python repeats integers that compiled code has just decided, and stops as soon as it falls behind,
-which usually takes a millisecond. The repetition has no side effects, because compiled code leaves those to Python,
+which usually takes milliseconds. The repetition has no side effects, because compiled code leaves those to Python,
 and its results are dropped. Only CPU time counts, so a busy machine favours neither.
 
     resting ── the rest is over ──► racing ── Python falls behind, or keeps ahead for `RACE_NS` ──► resting, for longer
@@ -12,10 +12,13 @@ A verdict holds only until the next one, as later integers may have other costs 
 
 from __future__ import annotations
 
+import math
 import threading
 from collections.abc import Callable
 from itertools import filterfalse, islice
 from time import thread_time_ns
+
+import numpy as np
 
 from zlb.kernels.functions.compiler.code import Reason
 from zlb.kernels.functions.loops import Batch
@@ -28,15 +31,16 @@ INTEGERS_MIN = 1024
 """Those before the first race. Python cannot stop within an integer, and may need a hundred times as long for it."""
 RACE_NS = 60_000_000
 """Several ticks of the coarsest CPU clock, which is that of Windows."""
-HEAD_START_NS = 1_000_000
-"""Python's first calls of a function are slow."""
+HEAD_START = 0.01
+"""The share of the search so far by which Python may lag, up to `RACE_NS`. Its first calls are slow, and so is a
+garbage collection."""
 FACTOR = 1.1
 """Python wins only if it is so many times as fast."""
 STEP_MAX = 1024
 """Python looks at the clock after one integer, and then after twice as many each time, up to this number."""
 
 Repeat = Callable[[list[int]], bool]
-"""Computes integers in Python. Returns whether it has finished them all."""
+"""Computes integers in Python. Returns False if the search was stopped meanwhile."""
 
 
 class Race:
@@ -92,15 +96,16 @@ class Race:
         decided_count = batch.stopped_at - start - len(left)
         self.obstacle = batch.first_reason if len(left) > decided_count else None
         allowed_ns = total_ns - FACTOR * finishing_ns
+        reserve_ns = self._lead_ns + min(HEAD_START * self._searched_ns, RACE_NS)
         used_ns, repeated_count = 0.0, 0
         while step := list(islice(decided, min(repeated_count + 1, STEP_MAX))):
-            with python_turn:
-                began_ns = thread_time_ns()
-                has_finished = repeat(step)
-                used_ns += FACTOR * (thread_time_ns() - began_ns)
+            step_ns = _time_step(repeat, step)
+            if step_ns is None:
+                return
+            used_ns += FACTOR * step_ns
             repeated_count += len(step)
             earned_ns = allowed_ns * repeated_count / decided_count
-            if not has_finished or used_ns > self._lead_ns + earned_ns + HEAD_START_NS:
+            if used_ns > reserve_ns + earned_ns:
                 self._end_race(is_python_faster=False)
                 return
         self._raced_ns += total_ns
@@ -112,3 +117,14 @@ class Race:
         self.is_python_faster = is_python_faster
         self._due_ns = REST_GROWTH * self._searched_ns
         self._raced_ns, self._lead_ns = 0, 0.0
+
+
+def _time_step(repeat: Repeat, integers: list[int]) -> float | None:
+    """Return None if the search was stopped. What only Python says about these integers is no part of the search."""
+    with python_turn, np.errstate(all="ignore"):
+        began_ns = thread_time_ns()
+        try:
+            has_finished = repeat(integers)
+        except Exception:  # noqa: BLE001 - such as a lack of memory, or a difference from numba: Python loses
+            return math.inf
+        return thread_time_ns() - began_ns if has_finished else None

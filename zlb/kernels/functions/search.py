@@ -9,8 +9,6 @@ from time import perf_counter_ns, thread_time_ns
 from types import FunctionType
 from typing import Any
 
-import numpy as np
-
 from zlb.kernels.functions.loop_choice import LoopChoice
 from zlb.kernels.functions.loops import RECORDS_MAX, Batch, Loop
 from zlb.kernels.functions.user_function import DIGEST, INTEGERS_MAX, UserFunction
@@ -109,16 +107,12 @@ class FunctionSearch:
         return batch.stopped_at
 
     def _repeat(self, flag: memoryview, position: Position, integers: list[int]) -> bool:
-        """See `race.Repeat`. Whatever only Python would say about these integers is no part of the search."""
+        """See `race.Repeat`."""
         compute = self._compute
-        try:
-            with np.errstate(all="ignore"):
-                for n in position.follow_python(integers):
-                    if flag[0]:
-                        return False
-                    compute(n)
-        except Exception:  # noqa: BLE001 - such as a lack of memory, or a difference of numba's: Python has lost
-            return False
+        for n in position.follow_python(integers):
+            if flag[0]:
+                return False
+            compute(n)
         return True
 
     def _look_up(self, known: dict[int, int], n: int) -> Any:

@@ -50,6 +50,7 @@ GROWN_RECORDS_MAX = 5
 """The tuples within a variable whose type still grows. Each pass over such a loop takes longer than the one before."""
 TEXT_ROOM = {64: 16, 128: 32, 256: 64, 512: 256}
 """The bytes by which a text may grow, for each width of its site. The last holds the bits of a SHA-256."""
+ROOM_MAX = max(TEXT_ROOM.values())
 UNROLLING = "!0"
 """The metadata of loops that may be unrolled. `module.py` defines it."""
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial, reduce
 
 from zlb.kernels.functions.compiler import integers, numbers
-from zlb.kernels.functions.compiler.flow import Flow
+from zlb.kernels.functions.compiler.flow import ROOM_MAX, Flow
 from zlb.kernels.functions.compiler.text import library, strings
 from zlb.kernels.functions.compiler.values import TEXT_MAX, WORD_MAX, Value, make_int, make_text
 
@@ -18,12 +18,16 @@ ALL = make_int(-1)
 
 def replace(flow: Flow, text: Value, old: Value, new: Value, count: Value = ALL, /) -> Value:
     count = integers.require(flow, numbers.read_index(flow, count), -WORD_MAX, WORD_MAX, "such a count")
-    return _fill_template(flow, text, old, new, count) or flow.inline(library.replace, text, old, new, count)
+    text = strings.open_text(flow, text, allows_utf8=True)
+    if filled := _fill_template(flow, text, old, new, count):
+        return filled
+    if text.text.lo > ROOM_MAX:  # it would be compiled for each room in vain
+        flow.give_up(f"this replace() in a text of more than {ROOM_MAX} bytes")
+    return flow.inline(library.replace, text, old, new, count)
 
 
 def _fill_template(flow: Flow, text: Value, old: Value, new: Value, count: Value) -> Value | None:
     """Return None if the text is no template."""
-    text = strings.open_text(flow, text, allows_utf8=True)
     wanted, remaining = strings.read_plain(old), strings.read_plain(count)
     if not (type(wanted) is new.type.kind is text.type.kind and wanted and type(remaining) is int):
         return None

@@ -10,7 +10,7 @@ from typing import Any
 from zlb.kernels.functions.compiler import integers, memory, numbers
 from zlb.kernels.functions.compiler.code import FALSE, TRUE, Cause, PathEnded
 from zlb.kernels.functions.compiler.constants import lift
-from zlb.kernels.functions.compiler.flow import TEXT_ROOM, Flow
+from zlb.kernels.functions.compiler.flow import ROOM_MAX, Flow
 from zlb.kernels.functions.compiler.integers import ONE, ZERO
 from zlb.kernels.functions.compiler.text import words
 from zlb.kernels.functions.compiler.values import (
@@ -148,7 +148,7 @@ def read_count(flow: Flow, value: Value) -> Value:
 def fit_room(flow: Flow, text: Value, /) -> Value:
     """See `library.fit_room`. After the largest room, the text keeps its own."""
     text, room = open_text(flow, text), flow.find_room()
-    if room == max(TEXT_ROOM.values()):
+    if room == ROOM_MAX:
         return text
     length = measure(flow, text)
     flow.give_up_if_longer(integers.compare(flow, "gt", length, make_int(room)))
