@@ -73,15 +73,20 @@ def apply(function, n):
         ("is_odd(n)", "site-packages/maths", "odd.py, line 3: zlb cannot compile `try:`, so"),
     ],
 )
-def test_a_warning_names_the_line_that_calls_an_installed_package(tmp_path, call, own_folder, said):
+def test_a_warning_names_the_line_that_calls_an_installed_package(
+    tmp_path, monkeypatch, call, own_folder, said
+):
+    review_at_once(monkeypatch.setattr)
+    monkeypatch.setattr(loop_choice, "is_hopeless", lambda *_: True)
     package = tmp_path / "site-packages" / "maths"
     package.mkdir(parents=True)
     (package / "odd.py").write_text(PACKAGE)
     own = tmp_path / own_folder / "mine.py"
     own.write_text(f"import zlb\n@zlb.kernel\ndef puzzle(n: int):\n return {call}")
     functions = runpy.run_path(str(package / "odd.py"))
-    with patch.object(loop_choice, "is_hopeless", lambda *_: True):
-        assert runpy.run_path(str(own), functions)["puzzle"].prepare({}).warnings[0].startswith(said)
+    search = runpy.run_path(str(own), functions)["puzzle"].prepare({})
+    list_hits(search, 3000)
+    assert search.warnings[0].startswith(said)
 
 
 def test_numba_is_not_loaded_for_a_kernel_that_it_would_refuse(load, tmp_path):
