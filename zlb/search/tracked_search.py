@@ -165,7 +165,6 @@ class TrackedSearch(OpenSearch):
         self._ask_keeper = ask_keeper
         self._notes = SearchNotes(request.target.state_dir)
         self._hits = HitReader(self._job)
-        self._delivered: list[Hit] = []
         self._accused: dict[str, Accusation] = {}
         self._warnings = JobWarnings()
         self.roster: list[PeerLine] = []
@@ -278,7 +277,6 @@ class TrackedSearch(OpenSearch):
                 on_event(JobWarning(self._job, text))
             self._report_accused(page.accused, on_event)
             for n, digest in page.new_hits:
-                self._delivered.append(Hit(n, digest))
                 on_event(HitFound(self._job, n, digest, NodeId(page.finders.get(n, ""))))
             if page.is_last:
                 return line
@@ -306,10 +304,7 @@ class TrackedSearch(OpenSearch):
 
     def fetch_checkpoint(self) -> SearchCheckpoint:
         self._following.close()  # the timeout applied only while the job was open
-        progress = fetch_progress(self.trackers, self.request)
-        if self.request.job.rule is not StopRule.LOWEST:
-            progress.hits, progress.has_all_hits = self._delivered, True
-        return progress
+        return fetch_progress(self.trackers, self.request)
 
     def count_peers(self, state: State | None = None) -> int | None:
         """Return None if no tracker answers. Save the peers' endpoints in `state`, for `find_fallback`."""

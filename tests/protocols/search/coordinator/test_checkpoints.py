@@ -58,6 +58,18 @@ def test_spans_are_coalesced_and_taken_once_with_their_hits_and_reports() -> Non
     assert not news
 
 
+def test_dense_hits_do_not_hold_back_the_integers_whose_hits_are_all_saved() -> None:
+    """Otherwise a job that meets the limit of hits has saved no progress, and cannot be continued."""
+    news = CheckpointBuffer()
+    news.add([(10**6, 10**6 + 10)], [Hit(10**6 + 5, b"d")], A)
+    news.add([(0, 10_000)], hits(10_000), A)
+    news.add([(20_000, 20_010)], [Hit(20_000, b"d")], A)
+    news.wait(ReportId(A, 1, 7))
+    delta = news.take()
+    assert delta.done == ((0, HITS_PER_CHECKPOINT_MAX - 1), (10**6, 10**6 + 10))
+    assert delta.cut and not delta.reports
+
+
 def test_what_the_log_has_and_is_undone_stays_undone_though_it_was_done_and_undone_again_since() -> None:
     news = CheckpointBuffer()
     news.add([(0, 10)], [], A)
@@ -90,19 +102,17 @@ def test_reports_of_a_restarted_worker_are_others_though_they_have_the_same_numb
     assert len(news.take().reports) == 2
 
 
-def test_hits_beyond_the_bound_come_before_all_integers() -> None:
+def test_hits_beyond_the_bound_come_no_later_than_their_integers() -> None:
     news = CheckpointBuffer()
     news.add([(0, 10 * HITS_PER_CHECKPOINT_MAX)], hits(2 * HITS_PER_CHECKPOINT_MAX + 5), A)
     news.wait(ReportId(A, 1, 1))
     first, second, third = news.take(), news.take(), news.take()
     assert [len(delta.hits) for delta in (first, second, third)] == [HITS_PER_CHECKPOINT_MAX] * 2 + [5]
     for delta in first, second:
-        assert delta == CheckpointDelta((), delta.hits, (), cut=True, finders=((A, len(delta.hits)),))
-    assert (
-        third.done == ((0, 10 * HITS_PER_CHECKPOINT_MAX),)
-        and third.reports == (ReportId(A, 1, 1),)
-        and not news
-    )
+        own = ((delta.hits[0].n, delta.hits[-1].n + 1),)
+        assert delta == CheckpointDelta(own, delta.hits, (), cut=True, finders=((A, len(delta.hits)),))
+    assert third.done == ((2 * HITS_PER_CHECKPOINT_MAX, 10 * HITS_PER_CHECKPOINT_MAX),)
+    assert third.reports == (ReportId(A, 1, 1),) and not news
 
 
 def test_hits_that_just_fit_go_with_their_integers() -> None:

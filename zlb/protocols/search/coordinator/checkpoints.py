@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable
-from itertools import groupby
+from itertools import groupby, islice
 from typing import NamedTuple
 
 from zlb.core.ids import NodeId, Span
@@ -90,7 +91,8 @@ class CheckpointBuffer:
         room = min(ROWS_BYTES_MAX, HIT_BYTES * left)
         lacks_room_for_row = coverage is not None and room < ROW_BYTES_MAX
         if self._hits or lacks_room_for_row:
-            return CheckpointDelta((), hits, (), cut=True, finders=finders)
+            complete = self._take_complete() if coverage is None else ()
+            return CheckpointDelta(complete, hits, (), cut=True, finders=finders)
         done = list(self._done)[:SPANS_PER_CHECKPOINT_MAX]
         rows: tuple[Row, ...] = ()
         if coverage is not None:
@@ -106,6 +108,19 @@ class CheckpointBuffer:
             self._undone.remove(start, stop)
         is_cut = bool(self._done or self._undone)
         return CheckpointDelta(tuple(done), hits, reports, undone, rows, is_cut, finders)
+
+    def _take_complete(self) -> tuple[Span, ...]:
+        """Take each span up to its first hit that still waits. If hits keep coming, progress is saved all the same."""
+        waiting = sorted(hit.n for _, hit in self._hits)
+        complete = []
+        for start, stop in islice(self._done, SPANS_PER_CHECKPOINT_MAX):
+            following = bisect_left(waiting, start)
+            end = min(stop, waiting[following]) if following < len(waiting) else stop
+            if start < end:
+                complete.append((start, end))
+        for span in complete:
+            self._done.remove(*span)
+        return tuple(complete)
 
     def _take_hits(self) -> tuple[tuple[Hit, ...], tuple[tuple[NodeId, int], ...], int]:
         """Return the first hits, their finders, and for how many ordinary hits there is still room.
