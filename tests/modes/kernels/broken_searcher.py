@@ -12,6 +12,7 @@ from tests.modes.outcomes import Difference
 from tests.modes.processes import Process, Stuck
 from tests.modes.trial import Verdict
 
+RETRY = r"(?:hangs|lasts): (zlb retry j-\w+)"
 LOOK_S = 2
 PATIENCE_S = 25
 """The user follows a printed command once the search has not moved for this long. Restarts take less."""
@@ -136,12 +137,15 @@ class BrokenSearcher:
         said = status.stdout + status.stderr
         if len(self._followed) >= 2:
             raise Stuck(f"the printed commands do not help: {[*self._followed, said]}")
-        if line := re.search(r"^to continue: (.+)", said, re.MULTILINE):
+        if line := re.search(r"^to continue: (.+)", said, re.MULTILINE) or re.search(RETRY, said):
             self._submit("sh", "-c", line[1])
         elif NO_TRACKER in said and "start it again" in said and self._is_tracker_broken():
             self._grid.make_room("tracker")
             self._grid.restart("tracker")
         elif "backup" in said:
+            for role in ("owner", "keeper") if "restart your peers" in said else ():
+                self._grid.restart(role)
+                self._grid.servers[role].await_sign("enrolled")
             self._read_hits(self._backup)
             self._submit("sh", "-c", json.loads(self._backup.splitlines()[0])["continue"])
         elif waited_s > self.lab.patience_s:

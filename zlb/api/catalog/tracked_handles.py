@@ -98,14 +98,12 @@ class TrackedHandle(JobHandle):
     def _add_remedy(self, error: ZlbError) -> ZlbError:
         """Say how a search goes on whose trackers do not answer for it."""
         if error.exit_code is ExitCode.UNREACHABLE and self.is_expected:
-            remedy = (
-                "If its tracker has stopped or hangs, start it again, and the search goes on. If it is lost"
-            )
+            remedy = TRACKER_DOWN
         elif self._notes.has_open(self.job):
-            remedy = "If its tracker's data is lost"
+            remedy = "If its tracker's data is lost,"
         else:
             return error
-        return ZlbError(f"{error}. {remedy}, {FROM_BACKUP}", error.exit_code)
+        return ZlbError(f"{error}. {remedy} {FROM_BACKUP}", error.exit_code)
 
     def _add_wait_reason(self, details: JobDetails) -> JobDetails:
         """Add why the search makes no progress. That takes a further connection."""
