@@ -47,6 +47,8 @@ class BreakableGrid:
         self.volunteers = [f"volunteer{number}" for number in range(volunteers)]
         self.machines: dict[str, Machine] = {}
         self.servers: dict[str, Server] = {}
+        self.lost: dict[str, str] = {}
+        """For each role, the name of a machine that has lost its disk, and is still a member."""
         self._numbers = itertools.count(1)
         self._sockets = {role: itertools.cycle(sockets) for role, sockets in SOCKETS.items()}
 
@@ -229,6 +231,7 @@ class BreakableGrid:
         else:
             if role in self.servers:
                 self.servers[role].kill()
+            self.lost[role] = self.machines[role].name
             self.replace(role)
 
     def _revoke(self, part: str) -> Callable[[], None] | None:

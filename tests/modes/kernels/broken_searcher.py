@@ -39,19 +39,24 @@ class BrokenSearcher:
 
     def try_search(self, search: BrokenSearch) -> Verdict:
         differences: list[Difference] = []
-        remark = ""
+        remarks = [""]
+        began_at = time.monotonic()
         try:
             self._begin(search)
             for number, (part, fate) in enumerate(search.cells, 1):
-                remark = f"{part}, {fate}"
+                remarks.append(f"{part}, {fate}")
                 differences += self._play_cell(part, fate, is_last=number == search.strikes)
-                remark += ": after a command" if self._followed else ": by itself"
-                self.lab.note(f"# {remark}")
+                remarks[-1] += ": after a command" if self._followed else ": by itself"
+                self.lab.note(f"# {remarks[-1]}")
+                if self._read_status().get("status") == "complete":
+                    break
             differences += self._judge(search)
         except Stuck as error:
-            differences.append(Difference(f"progress ({remark})", "an end", str(error), said=str(error)))
+            differences.append(Difference(f"progress ({remarks[-1]})", "an end", str(error), said=str(error)))
+        remark = remarks[-1]
         if search.strikes > 1:
-            remark = f"{search.strikes} failures: {sum(self._tested.values())} of {search.size} tested"
+            took = f"{len(remarks) - 1} failures in {(time.monotonic() - began_at) / 60:.0f} min"
+            remark = f"{took}, {len(self._tested)} jobs: {sum(self._tested.values())} tests of {search.size} integers"
         verdict = Verdict(differences, script=self.lab.make_script(), remark=remark)
         if differences:
             self.stop()
@@ -143,6 +148,8 @@ class BrokenSearcher:
             self._grid.make_room("tracker")
             self._grid.restart("tracker")
         elif "backup" in said:
+            if "revoke it" in said and (lost := self._grid.lost.pop("tracker", "")):
+                self._grid.run("owner", ["zlb", "grid", "revoke", lost])
             for role in ("owner", "keeper") if "restart your peers" in said else ():
                 self._grid.restart(role)
                 self._grid.servers[role].await_sign("enrolled")

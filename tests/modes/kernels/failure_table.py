@@ -84,8 +84,8 @@ class BrokenSearch:
 
     @property
     def _slow_span(self) -> tuple[int, int]:
-        """It keeps all machines busy until the last failure has struck."""
-        seconds = 12 + STRIKE_S * (self.strikes - 1)
+        """It lasts about until the last failure has struck. Failures cost the machines a third of their time."""
+        seconds = 12 + STRIKE_S * (self.strikes - 1) * 2 // 3
         slots = (self.volunteers + 1) // (2 if self.is_verified else 1)
         return SLOW_START, SLOW_START + seconds * slots * SLOW_PER_S
 
