@@ -185,6 +185,7 @@ class TrackedHandle(JobHandle):
             is_open = False
         if is_open:
             raise ZlbError(f"{self.job} is open: end it with zlb cancel {self.job}", ExitCode.USAGE)
+        self._keeper.give_up()  # a damaged note does not tell the kind
         self._notes.remove(self.job)
 
 
@@ -236,13 +237,11 @@ class HeldHandle(TrackedHandle):
         if action == "retry" and self._may_be_open():
             self._keeper.retry()
             return
-        if action == "resume" and self._may_be_open() and (why := self._explain_old_trackers()):
+        if action == "resume" and self.read_entry().is_open and (why := self._explain_old_trackers()):
             raise ZlbError(f"{self.job} stays paused, because {why}", ExitCode.FAILED)
         super().control(action)
         if action == "cancel":
             self._keeper.release()
-        if action == "forget":
-            self._keeper.give_up()
 
     def _may_be_open(self) -> bool:
         """A grant can be renewed without the trackers."""

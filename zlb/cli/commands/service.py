@@ -135,23 +135,17 @@ def _print_trust(settings: PeerSettings, grid: GridMembership | None, given: Map
 def status(ctx: click.Context, as_json: bool) -> None:
     """Show whether the service is installed and running. The exit code is 6 unless it runs."""
     fields = _describe_service("peer")
-    services = [fields]
-    if (tracker := _describe_service("tracker"))["installed"]:
-        services.append(tracker)
+    tracker = _describe_service("tracker")
+    trackers = {"tracker": tracker} if tracker["installed"] else {}
+    services = [fields, *trackers.values()]
     if as_json:
-        click.echo(
-            json.dumps(
-                {"event": "service", **fields, **({"tracker": tracker} if tracker["installed"] else {})}
-            )
-        )
+        click.echo(json.dumps({"event": "service", **fields, **trackers}))
     elif not fields["installed"]:
         click.echo(f"not installed; to install it: {suggest('service', 'install')}")
     else:
-        kind = find_login_service().kind
         for one in services:
-            click.echo(
-                f"{'running' if one['running'] else 'not running'}: {kind} {one['path']}\nlog: {one['log']}"
-            )
+            state = "running" if one["running"] else "not running"
+            click.echo(f"{state}: {find_login_service().kind} {one['path']}\nlog: {one['log']}")
     ctx.exit(0 if all(one["running"] for one in services) else ExitCode.FAILED)
 
 
