@@ -87,6 +87,17 @@ def test_install_change_and_remove(login, call, tmp_path: Path, monkeypatch: pyt
     assert call("service", "remove").output == "not installed\n"
 
 
+@pytest.mark.parametrize("login", ["systemctl", "schtasks"], indirect=True)
+def test_a_tracker_is_installed_on_request_and_then_with_each_peer(login, call, tmp_path: Path) -> None:
+    tracker = service.find_login_service(role="tracker")
+    assert call("service", "install").exit_code == 0 and not tracker.path.exists()
+    assert call("service", "install", "--with-tracker").exit_code == 0
+    assert "--with-tracker" not in read_arguments(login)
+    assert call("service", "install", "--state-dir", "moved").exit_code == 0
+    assert read_arguments(tracker) == ["--state-dir", str(tmp_path / "moved")]
+    assert json.loads(call("service", "status", "--json").output)["tracker"]["path"] == str(tracker.path)
+
+
 @pytest.mark.parametrize("login", ["systemctl", "launchctl"], indirect=True)
 def test_the_peer_finds_the_programs_of_the_installing_terminal(login, call, monkeypatch, tmp_path) -> None:
     expected = f"/{AWKWARD}:{tmp_path}:{os.defpath}"

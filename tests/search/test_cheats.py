@@ -9,7 +9,12 @@ import pytest
 
 from tests.support.processes import Answer, Peer, Tracker, free_endpoints, spawning, start_peer
 from zlb.core.config import SearchOptions
+from zlb.core.events import JobEnded, WorkerAccused, WorkerView
+from zlb.drivers.stop_token import StopToken
+from zlb.membership.grid_target import GridTarget
 from zlb.protocols.search.verification.credit import OTHERS
+from zlb.search import direct_search
+from zlb.search.request import SearchRequest
 from zlb.search.search_bans import count_unrepeated
 
 pytestmark = pytest.mark.slow
@@ -227,3 +232,15 @@ def test_the_integers_that_rest_on_the_word_of_cheats_are_counted(accused, optio
     }
     request = SimpleNamespace(options=SearchOptions(**options))
     assert count_unrepeated(request, accused, credit) == unrepeated
+
+
+def test_a_search_without_trackers_counts_them_too(monkeypatch, tmp_path) -> None:
+    def coordinate(request, resumed, state, on_event, *_):
+        on_event(WorkerAccused(request.job.id, "liar", "lied", 2))
+        views = WorkerView("liar", 5, 0.0, 0, 3), WorkerView("honest", 6, 0.0, 0, 6)
+        return JobEnded(request.job.id, "complete", "", 0, 9, 11, 2, 1, views)
+
+    monkeypatch.setattr(direct_search, "coordinate", coordinate)
+    request = SearchRequest.create(GridTarget(tmp_path, 1), "md5", {"difficulty": 1}, ((0, 9),))
+    with direct_search.DirectSearch(request) as search:
+        assert search.run(lambda event: None, StopToken()).unrepeated == 3

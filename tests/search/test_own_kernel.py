@@ -230,3 +230,17 @@ def test_a_parameter_with_the_name_of_an_option_is_reported(state_dir, caplog):
         assert "option of the search" not in caplog.text
         assert [hit.n for hit in grid.search(late, range(900), timeout=600).result(60)] == [3]
     assert "timeout= is an option of the search" in caplog.text
+
+
+def test_a_parameter_that_is_called_detach_stays_the_kernels() -> None:
+    @zlb.kernel
+    def shadows(n: int, detach: bool = True) -> bool:
+        return n == (3 if detach else 4)
+
+    with zlb.Grid(1) as grid:
+        assert [grid.search(shadows, range(9), detach=value).result()[0].n for value in (True, False)] == [
+            3,
+            4,
+        ]
+        with pytest.raises(ValueError, match="needs a tracker"):
+            grid.search("md5", range(9), difficulty=1, detach=True)

@@ -1,22 +1,25 @@
 """What the keeper of a held search makes of a slice's result. The test plays the peers and the keeper's worker."""
 
+import time
 from concurrent.futures import CancelledError
 from contextlib import closing
 from types import SimpleNamespace
-from unittest.mock import MagicMock
+from unittest.mock import MagicMock, call
 
 import pytest
 
+from zlb.core.events import JobProgress
 from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.core.work import Searched, SearchRange, WorkFailed, make_hits
 from zlb.sent.held.calls import HeldCalls
-from zlb.sent.kernel_calls import Slice
+from zlb.sent.kernel_calls import KernelCalls, Slice
 from zlb.sent.slice_call import SliceEnd, WorkerKilled
 from zlb.sent.slice_machines import SliceMachines, is_overdue
 
 WORK = SearchRange("sent:puzzle", b"", 0, 20, 100)
 CLAIMED = [(3, b"a"), (7, b"b"), (13, b"c"), (17, b"d")]
 SEARCHED = Searched(20, tuple(make_hits(CLAIMED)), 1)
+PROGRESS = JobProgress("j-1", 20, 0, 0, 0.0, 1, ())
 
 
 @pytest.fixture
@@ -83,13 +86,40 @@ def test_a_killed_worker_is_no_failure_of_the_kernel_and_its_machine_only_rests(
     monkeypatch.setattr("zlb.sent.kernel_calls.SliceCall", make_call)
     queue = MagicMock()
     queue.find_referee().is_volunteer = "volunteer".__eq__
+    monkeypatch.setattr("zlb.sent.slice_machines.REST_S_FIRST", 0)
     with closing(HeldCalls(queue, MagicMock(), MagicMock(total=20), None, ())) as calls:
         calls.run(1, WORK)
         (first,) = calls._slices
         make_call.call_args.args[-1](SliceEnd(first, WorkerKilled("by SIGKILL"), "trusted"))
         assert calls.take() is None
-    *_, terms, machines, _ = make_call.call_args.args
-    assert (terms.is_patient, terms.avoided, machines.resting) == (True, set(), {"trusted"})
+        *_, terms, machines, _ = make_call.call_args.args
+        assert (terms.is_patient, terms.avoided, machines.resting) == (True, set(), {"trusted"})
+
+        (waiting,) = calls._slices
+        waiting.configure_mock(peer="", votes=0, is_waiting_without=frozenset({"trusted"}).__eq__)
+        calls.on_event(PROGRESS)
+        assert not machines.resting
+        waiting.cancel.assert_called_once_with(running=False)
+
+
+@pytest.mark.parametrize("has_started", [True, False])
+def test_an_overdue_call_is_interrupted_when_its_backup_wins_unless_it_is_a_first_one(
+    has_started, monkeypatch
+):
+    make_call = MagicMock(side_effect=lambda *_: MagicMock(peer="", votes=0, may_be_prefetched=False))
+    monkeypatch.setattr("zlb.sent.kernel_calls.SliceCall", make_call)
+    with closing(KernelCalls(MagicMock(), MagicMock(), MagicMock(), MagicMock(total=20))) as calls:
+        calls.run(1, WORK)
+        (late,) = calls._slices
+        late.configure_mock(peer="hung", find_start=lambda: time.monotonic() - 21)
+        if has_started:
+            calls._machines.note_started("hung")
+        calls.on_event(PROGRESS)
+        _, backup = calls._slices
+        *_, terms, _, on_end = make_call.call_args.args
+        on_end(SliceEnd(backup, (20, (), (), ()), "sound"))
+        assert terms.avoided == {"hung"} and calls.take()[1].stopped_at == 20
+        assert late.cancel.call_args_list == [call(running=True)] * has_started
 
 
 def test_the_pauses_of_a_machine_double_until_it_returns_a_slice(monkeypatch):
