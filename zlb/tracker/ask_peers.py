@@ -22,10 +22,18 @@ def ask_for_trackers(grid: GridMembership, has_trackers: bool) -> tuple[Endpoint
     peers = list_remote_endpoints(grid.record)
     if not find_routes(grid).is_any_open(peers, CONNECT_S):
         return ()
-    answers = link_briefly(grid, peers, [StatusRequest()], (NodeStatus, ErrorReply), is_one_enough=True)
-    named = [tracker for answer in answers if isinstance(answer, NodeStatus) for tracker in answer.trackers]
     rules = grid.make_keys().rules
-    valid = [tracker for tracker in select_keyed(named) if not rules.is_revoked(endpoints.parse(tracker).key)]
+    for is_one_enough in True, False:
+        answers = link_briefly(
+            grid, peers, [StatusRequest()], (NodeStatus, ErrorReply), is_one_enough=is_one_enough
+        )
+        named = [
+            tracker for answer in answers if isinstance(answer, NodeStatus) for tracker in answer.trackers
+        ]
+        keyed = select_keyed(named)
+        valid = [tracker for tracker in keyed if not rules.is_revoked(endpoints.parse(tracker).key)]
+        if valid or not keyed:  # else that peer has not yet met the successor of a revoked cluster
+            break
     return tuple(dict.fromkeys(valid))
 
 

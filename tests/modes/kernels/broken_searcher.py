@@ -150,9 +150,6 @@ class BrokenSearcher:
         elif "backup" in said:
             if "revoke it" in said and (lost := self._grid.lost.pop("tracker", "")):
                 self._grid.run("owner", ["zlb", "grid", "revoke", lost])
-            for role in ("owner", "keeper") if "restart your peers" in said else ():
-                self._grid.restart(role)
-                self._grid.servers[role].await_sign("enrolled")
             self._read_hits(self._backup)
             self._submit("sh", "-c", json.loads(self._backup.splitlines()[0])["continue"])
         elif waited_s > self.lab.patience_s:

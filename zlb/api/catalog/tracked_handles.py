@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 FROM_BACKUP = "run the command in the field continue of your latest backup of zlb status --json"
 TRACKER_DOWN = (
     "If its tracker has stopped or hangs, start it again, and the search goes on. "
-    "If that machine is lost, revoke it, start a tracker on another, restart your peers, and"
+    "If that machine is lost, revoke it, start a tracker on another, and"
 )
 
 

@@ -147,8 +147,8 @@ class TrackerClient(Core):
         return self.flush()
 
     def on_found(self, trackers: Sized) -> None:
-        """Count majorities among these trackers from now on."""
-        self._named = len(trackers)
+        """Count majorities among these trackers from now on. If the last one was revoked, any may take its place."""
+        self._named = len(trackers) or min(self._named, 1)
 
     def leave_minority(self, node: NodeId, cluster: ClusterIdentity) -> bool:
         """Forget our cluster if, with `node`, most of the named trackers belong to another. Return whether they do.
