@@ -151,6 +151,17 @@ def test_a_peer_follows_a_found_tracker_that_has_replaced_its_own(order) -> None
     assert [to for to, _ in bench.told(Heartbeat)] == [U]
 
 
+def test_a_peer_follows_the_successor_of_a_revoked_tracker() -> None:
+    bench = Bench()
+    bench.hear(T, Hello(T, 1, "", "", "", "main", "old"))
+    for found in (TRACKER,), ():
+        bench.do(bench.peer.on_trackers_found(bench.now, found))
+    bench.hear(T, Goodbye("stopped"))
+    bench.hear(U, Hello(U, 1, "", "", "", "main", "new"))
+    bench.run(MS)
+    assert [to for to, _ in bench.told(Heartbeat)] == [U]
+
+
 def test_trackers_of_two_clusters_are_not_used_at_once() -> None:
     bench = Bench()
     bench.link(T)
