@@ -80,7 +80,9 @@ def test_no_default(entries, purpose, why, code):
 def test_a_silent_source_prevents_a_default_if_it_may_have_the_job():
     entries = [run("a")]
     trackers = JobListing(entries, [Silence("trackers", DOWN, True, ("j-1",))])
-    with pytest.raises(IncompleteList, match=r"it is down\. If it is gone for good: zlb forget j-1"):
+    with pytest.raises(
+        IncompleteList, match=r"it is down\. Its searches go on .* If it is gone for good: zlb forget j-1"
+    ):
         choose_default(trackers, "steer")
     with pytest.raises(IncompleteList):
         choose_default(JobListing(entries, [Silence("keeper", DOWN, True)]), "logs")

@@ -59,7 +59,8 @@ def test_silent_trackers_are_named_and_prevent_a_default_until_forgotten(call, t
     assert "end it with zlb cancel" in call("forget", search).stderr
     tracked.errors = [DOWN] * 9
     listed = call("jobs")
-    assert listed.exit_code == 5 and f"{DOWN}. If it is gone for good: zlb forget {search}" in listed.stderr
+    assert listed.exit_code == 5 and f"{DOWN}. Its searches go on" in listed.stderr
+    assert f"If it is gone for good: zlb forget {search}" in listed.stderr
     assert f"{search}  no answer" in listed.stdout and "r-222222  complete" in listed.stdout
     assert [call(command).exit_code for command in ("status", "cancel", "logs")] == [5, 5, 0]
     assert call("forget", search).exit_code == 0

@@ -10,7 +10,7 @@ import pytest
 from tests.support.namespaces import ISOLATED
 from tests.support.skips import needs_programs, require_command
 
-SIZE = 12_000
+SIZE = 16_000
 PUZZLE = "import time, zlb\n@zlb.kernel\ndef puzzle(n):\n    time.sleep(0.002)\n    return n % 100 == 7\n"
 STORY = """\
 ip link set lo up
@@ -34,9 +34,15 @@ systemctl --user start default.target
 await_progress
 set +e
 {back_up}
-set -e
+await_progress
+zlb cancel long
+zlb status long | sed -n 's/^to continue: //p' | sh
+await_progress
+{back_up}
 
 cut_power
+{back_up}
+set -e
 rm -r .local .config
 set_up
 {restore}

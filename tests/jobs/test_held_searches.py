@@ -191,6 +191,8 @@ def test_it_needs_no_grid_and_python_can_start_it(desk, tracker, peer):
     Path("main.py").write_text(f"{SLOW}{start}\nprint(job.id)\n")
     job = subprocess.check_output([sys.executable, "main.py"], env=desk.environment, text=True).strip()
     Path("main.py").unlink()
+    for runner in list_runners(desk.state_dir):
+        runner.kill()
     assert sorted(desk("wait", job).integers) == [7, 1007, 2007]
     await_tidiness(desk.state_dir)
 

@@ -102,7 +102,8 @@ class Silence(NamedTuple):
         orders = "; ".join(f"zlb forget {job}" for job in self.jobs)
         if self.remedy:
             orders += f". Or {self.remedy}"
-        return ZlbError(f"{self.error}. If it is gone for good: {orders}", self.error.exit_code)
+        restart = " Its searches go on when it runs again." if self.source == "trackers" else ""
+        return ZlbError(f"{self.error}.{restart} If it is gone for good: {orders}", self.error.exit_code)
 
 
 class JobListing(NamedTuple):

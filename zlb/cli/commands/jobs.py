@@ -234,7 +234,8 @@ def _follow_each(
     codes = []
     for number, entry in enumerate(entries, 1):
         if not ctx.params["quiet"]:
-            shared.complain(ctx, f"job {number} of {len(entries)}: {entry.job}, {describe_title(entry)}")
+            title = ", ".join(filter(None, [entry.job, describe_title(entry)]))
+            shared.complain(ctx, f"job {number} of {len(entries)}: {title}")
         try:
             codes.append(_follow(ctx, catalog.open(entry.job), deadline))
         except ZlbError as error:

@@ -54,7 +54,7 @@ def describe_continuation(
         ]
     if is_open:
         command += f" && {suggest_here('cancel', request.job.id)}"
-    return [*_list_caveats(request), f"to continue: {command}"]
+    return [*_list_caveats(request, hits), f"to continue: {command}"]
 
 
 def describe_rest(request: SearchRequest, progress: SearchCheckpoint | None, hits: int) -> dict[str, object]:
@@ -73,7 +73,11 @@ def _has_rest(request: SearchRequest, progress: SearchCheckpoint, hits: int) -> 
     return bool(progress.remaining) and not has_enough and not is_named_task(job.kernel)
 
 
-def _list_caveats(request: SearchRequest) -> Iterator[str]:
+def _list_caveats(request: SearchRequest, hits: int) -> Iterator[str]:
+    if request.rolled is not None:
+        yield "with rolled versions, it continues from a checkpoint, and so in this terminal"
+    elif hits:
+        yield f"the new job reports only further hits; {suggest_here('result', request.job.id)} prints these"
     if not is_held(request.job.kernel):
         return
     if not request.options.kernel_file:
@@ -160,7 +164,7 @@ def _spell_options(options: SearchOptions, is_sent: bool) -> list[str]:
     words = ["--volunteers"] if options.uses_volunteers else []
     if options.call_verify.startswith(Method.SPOT):  # only Python takes a share
         words += ["--verify", Method.SPOT]
-    elif options.call_verify:
+    elif options.call_verify not in ("", Method.NONE):  # that would silence the warning about volunteers
         words += ["--verify", options.call_verify]
     elif not is_sent and options.verify is not Method.SHARES:
         words += ["--verify", options.verify_text]

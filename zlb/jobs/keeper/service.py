@@ -31,6 +31,7 @@ from zlb.jobs.folder import FORMAT, JOB_ID, JobFolder, claim_starter, is_starter
 from zlb.jobs.keeper_room import measure_room
 from zlb.jobs.queue.scanner import PEER_STARTER, FolderScanner, ScannedJob
 from zlb.jobs.standby.tombstones import has_tombstone
+from zlb.membership.own_nodes import identify_grid
 from zlb.membership.signing_key import own_key
 from zlb.nodes.peer import Peer
 from zlb.protocols.jobs.access import NOT_YOURS, Access, find_access, hide_items
@@ -68,6 +69,7 @@ if TYPE_CHECKING:
 REACTOR_S = 5.0
 """Bounds a wait for the reactor's thread, which may have stopped."""
 EXPIRY_CHECK_S = 3600.0
+KEYLESS_LOOK_S = 3.0
 
 log = logging.getLogger("zlb")
 
@@ -102,6 +104,9 @@ class KeeperService:
         """None until a job has a standby. Most peers never load that code."""
         self._reported: set[str] = set()
         self._expire_at = 0.0
+        self._has_keys = bool(identify_grid(self._state_dir))
+        self._noticed: set[str] = set()
+        """Without keys: the jobs whose records `_notice_held_searches` has read."""
         self._thread = threading.Thread(target=self._run, name="zlb-keeper", daemon=True)
 
     def __enter__(self) -> None:
@@ -132,7 +137,19 @@ class KeeperService:
                 self._expire_at = time.monotonic() + EXPIRY_CHECK_S
                 release_expired(self._state_dir)
             with suppress(Empty):
-                return self._events.get(timeout=EXPIRY_CHECK_S)
+                return self._events.get(timeout=EXPIRY_CHECK_S if self._has_keys else KEYLESS_LOOK_S)
+            if not self._has_keys:
+                self._notice_held_searches()
+
+    def _notice_held_searches(self) -> None:
+        """Without keys, no request tells of a new one. Its submitter starts a runner, but cannot restart that."""
+        folders = {folder.job: folder for folder in list_folders(self._state_dir)}
+        self._noticed &= folders.keys()
+        for job in folders.keys() - self._noticed:
+            with suppress(OSError, ZlbError):  # it is being stored or deleted; a scan reports damage
+                if folders[job].read_record().is_held:
+                    self._scan_again()
+                self._noticed.add(job)
 
     def _follow(self, event: KeeperEvent) -> None:
         match event:
