@@ -71,10 +71,28 @@ def test_lost_races_cost_little(track, python_ns):
 def test_a_short_search_and_one_of_few_integers_have_no_race(track):
     for kernel, duration_ns in (
         (track(10_000, lambda n: 1), FIRST_REST_NS),
-        (track(10**9, lambda n: 1), 10**12),
+        (track(10**9, lambda n: 1), 10**10),
     ):
         kernel.search(duration_ns)
         assert kernel.repeated == []
+
+
+def test_long_integers_race_within_seconds(track):
+    kernel = track(20 * MS, lambda n: 10 * MS)
+    for start in range(0, 150, 50):  # the runs of a job are sized in time
+        kernel.race.report(start, Batch(start + 50, [], [], [], 1000 * MS), 0, kernel._repeat)
+    assert kernel.race.is_python_faster and kernel.race.limit_batch() < 1024
+
+
+def test_python_is_interrupted_within_an_integer_that_has_lost():
+    def repeat_for_ever(integers):
+        while True:
+            pass
+
+    slow = Race()
+    for start in 0, 100:
+        slow.report(start, Batch(start + 100, [], [], [], 400 * MS), 0, repeat_for_ever)
+    assert not slow.is_due and not slow.is_python_faster and python_turn.is_free
 
 
 def test_a_slow_first_call_does_not_decide(track):
@@ -226,16 +244,16 @@ def test_a_sweep_gets_its_constants_before_python_takes_over(slowed):
 
 @pytest.mark.slow
 def test_a_race_computes_nothing_after_the_last_wanted_hit(slowed):
-    prepared = slowed("n == 255")
+    prepared = slowed("n == 25")
     for _ in range(2):
-        prepared.search(10**6, 10**6 + 1024, np.zeros(1, np.uint8), 1)
-    assert count_in_python(prepared, 1000, hits_max=1) == ([255], 0)
+        prepared.search(10**6, 10**6 + 32, np.zeros(1, np.uint8), 1)
+    assert count_in_python(prepared, 1000, hits_max=1) == ([25], 0)
 
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("error")
 def test_a_race_does_not_show_numpys_warnings(slowed):
-    prepared = slowed("np.uint8(n % 256) * np.uint8(2) == 1")
+    prepared = slowed("np.uint8(n + 200) * np.uint8(2) == 1")
     for _ in range(2):
-        count_in_python(prepared, 1024)
-    assert count_in_python(prepared, 1024) == ([], 1024)
+        count_in_python(prepared, 32)
+    assert count_in_python(prepared, 32) == ([], 32)

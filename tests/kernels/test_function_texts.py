@@ -29,6 +29,7 @@ def compiled(monkeypatch):
     """The lanes of each code that is compiled. numba would take seconds."""
     player.review_at_once(monkeypatch.setattr)
     monkeypatch.setattr(loop_choice, "is_hopeless", lambda *_: True)
+    monkeypatch.setattr(loop_choice, "WAITING_NS_MAX", 10**15)
     counts, compile_loop = [], native_loop.NativeLoop.compile
     monkeypatch.setattr(
         native_loop.NativeLoop, "compile", lambda loop: counts.append(loop.lanes) or compile_loop(loop)
@@ -528,9 +529,38 @@ def test_a_sweep_over_a_number_waits_for_its_code_without_processes(sweep, monke
     assert (count_in_python(second), second.is_mostly_python) == (([77], 100), False)
 
 
+def test_a_long_wait_for_code_asks_for_processes_without_a_warning(sweep, monkeypatch):
+    monkeypatch.setattr(text_loops, "PYTHON_FIRST_NS", math.inf)
+    monkeypatch.setattr(loop_choice, "WAITING_NS_MAX", 0)
+    search = sweep(key=7)
+    assert (count_in_python(search), search.is_mostly_python, search.warnings) == (([77], 100), True, ())
+
+
+def test_waits_with_compiled_batches_between_them_do_not_add_up(sweep, monkeypatch):
+    monkeypatch.setattr(text_loops, "PYTHON_FIRST_NS", math.inf)
+    search = sweep(key=7)
+    choice, wait_ns = search._choice, loop_choice.WAITING_NS_MAX * 2 // 3
+    for reason in text_loops.WAITING, None, text_loops.WAITING:
+        choice.account(choice.loop, reason, 0, wait_ns if reason else 0)
+    assert not search.is_mostly_python
+    choice.account(choice.loop, text_loops.WAITING, 0, wait_ns)
+    assert search.is_mostly_python
+
+
+def test_a_text_may_grow_from_item_to_item():
+    loop = "for k in range(n % 30):\n    parts.append(parts[-1] + str(k % 7))"
+    check_compiled(f"parts = ['']\n{loop}\nreturn fold(parts[-1].encode())", vectors="")
+
+
 def test_a_swept_parameter_becomes_a_constant_if_a_format_needs_that(tmp_path):
     source = "import zlb\n@zlb.kernel\ndef puzzle(n, width: int):\n return f'{n:0{width}d}'.count('0') == 3"
     puzzle = player.load_puzzle(DrawnKernel(source, {}, [], 0), tmp_path)
     for width, hits in (3, [0]), (4, [*range(1, 10), *range(10, 100, 10)]):
         search = puzzle.prepare({"width": width})
         assert (count_in_python(search), search.warnings) == ((hits, 0), ())
+
+
+def test_texts_that_outgrow_their_room_are_widened_together(compiled):
+    loops = [f"{name} = ''\nfor k in range(n % 3 + 40):\n    {name} += str(k % 7)" for name in "abc"]
+    check_compiled("\n".join([*loops, "return len(a + b + c)"]), vectors="scalar")
+    assert len(compiled) == 4

@@ -72,6 +72,7 @@ def compare_rates(drawn: DrawnKernel) -> dict:
             report = {"fault": "", "warnings": list(search.warnings)}
             if list(found.hits) != [(n, puzzle.pack(result)) for n, result in expected]:
                 return report | {"fault": f"the hits in {integers} are not Python's"}
+            print(flush=True)  # the patience is for one round, as any may compile
             ratios.append(python_s / search_s)
             searched_s += min(search_s, ROUNDS * ROUND_S)  # a longer round may have compiled
             ratio = median(ratios[-ROUNDS:])

@@ -106,10 +106,13 @@ def open_kernel_player(
     def play(run: KernelRun) -> Verdict:
         if not players:
             pipe = subprocess.PIPE
-            players.append(subprocess.Popen(command, env=variables, stdin=pipe, stdout=pipe, text=True))
-        print(run.to_json(), file=players[0].stdin, flush=True)
-        has_answered = select.select([players[0].stdout], [], [], patience_s)[0]
-        if has_answered and (line := players[0].stdout.readline()):
+            players.append(subprocess.Popen(command, env=variables, stdin=pipe, stdout=pipe, bufsize=0))
+        players[0].stdin.write(f"{run.to_json()}\n".encode())
+        line = b"\n"
+        while line == b"\n":  # a sign of progress
+            has_answered = select.select([players[0].stdout], [], [], patience_s)[0]
+            line = players[0].stdout.readline() if has_answered else b""
+        if line:
             return judge(run, json.loads(line))
         code = stop()
         return judge(run, {"fault": f"it ended with {code}" if has_answered else "it hung", "warnings": []})

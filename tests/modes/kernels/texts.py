@@ -358,6 +358,11 @@ while len(rows[0]) < 24:
     rows[len(rows[1]) % 2 - 1] += $u[:3] + "."
     rows[0] += "-"
 t = rows[0][20:] + rows[1]
+
+parts = [$u[:3]]
+for _ in range(n % 9):
+    parts.append(parts[-1] + $u[:4])
+t = parts[-1] + parts[len(parts) // 2]
 """,
     "hashes": """
 h = $h

@@ -12,6 +12,7 @@ import pickle
 import subprocess
 import sys
 import threading
+import zlib
 
 from zlb.kernels.hashes.codegen import compile_cache
 
@@ -39,7 +40,22 @@ def fill_cache(spec: compile_cache.Spec) -> None:
 def main() -> None:
     spec = pickle.load(sys.stdin.buffer)
     threading.Thread(target=_end_with_parent, daemon=True).start()
+    _await_others(spec)
     compile_cache.load_once(spec)
+
+
+def _await_others(spec: compile_cache.Spec) -> None:
+    """All workers of a machine want the same code at the same time. One compiles, and the others then find its file.
+
+    Each code has one byte of a file as its lock, which lasts until this process ends.
+    """
+    if sys.platform != "win32":
+        import fcntl
+
+        folder = compile_cache.directory()
+        folder.mkdir(parents=True, exist_ok=True)
+        descriptor = os.open(folder / "compiling.lock", os.O_WRONLY | os.O_CREAT, 0o666)
+        fcntl.lockf(descriptor, fcntl.LOCK_EX, 1, zlib.crc32(repr(spec).encode()))
 
 
 def _end_with_parent() -> None:

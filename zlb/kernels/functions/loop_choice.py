@@ -68,6 +68,8 @@ PAID_OFF_NS = 100_000_000
 """Code with text that has searched this long has saved Python several seconds."""
 POSTPONED_NS = 3_000_000_000
 """Compiling in vain then adds less than a third to a search."""
+WAITING_NS_MAX = 3_000_000_000
+"""Python has one core. If it has searched this long at a stretch for want of code, it asks for processes."""
 SINGLE_WIDENINGS_MAX = 4
 """After so many compilations, all operations of the width that has overflowed are widened at once."""
 ARENA_BYTES_MIN, ARENA_BYTES_MAX = 1 << 20, 1 << 26
@@ -98,12 +100,16 @@ class LoopChoice:
         self._is_prompt = is_prompt
         self.warnings: tuple[str, ...] = ()
         self.is_mostly_python = False
+        self._has_settled = False
+        """Whether the user knows why. Waiting for code needs no warning."""
         self._kernel, self._values = kernel, values
         self._lock = threading.Lock()
         self._began_ns = perf_counter_ns()
         self._arena_bytes = ARENA_BYTES_MIN
         self._used_widths: dict[Site, int] = {}
         """The bits of each operation that may overflow, in the latest code that has it."""
+        self._growing_sites: set[Site] = set()
+        """Those of them at which a text grows."""
         self._widenings = 0
         self._counts_digits = False
         self._may_try_numba = True
@@ -117,6 +123,7 @@ class LoopChoice:
         self._first = _first_searches.setdefault(kernel, FirstSearch(values, self._began_ns))
         self._plan = Plan(variables=_list_varied(self._first.values, values))
         self._searched_ns = self._waited_ns = 0
+        """The time with code, and Python's time for want of code since a batch last needed no Python."""
         self._may_end_in_python = kernel.place in _unpaid_places
         self.loop: Loop = PythonLoop(Reason(Cause.UNSUPPORTED, "this function", self._translator.place))
         self._raced_loop: Loop = self.loop
@@ -185,6 +192,8 @@ class LoopChoice:
             if reason is WAITING:
                 self._note_waiting(finishing_ns)
                 return
+            if reason is None:
+                self._waited_ns = 0
             self._searched_ns += compiled_ns + finishing_ns
             if self._searched_ns > PAID_OFF_NS:
                 _unpaid_places.discard(self._kernel.place)
@@ -204,7 +213,8 @@ class LoopChoice:
     def _note_waiting(self, python_ns: int) -> None:
         _unpaid_places.add(self._kernel.place)
         self._waited_ns += python_ns
-        if self._may_end_in_python and not self._plan.variables and self._waited_ns > REVIEW_NS:
+        is_postponed = self._may_end_in_python and not self._plan.variables
+        if self._waited_ns > (REVIEW_NS if is_postponed else WAITING_NS_MAX):
             self.is_mostly_python = True
 
     def _improve(self, reason: Reason, python_share: float) -> None:
@@ -294,6 +304,7 @@ class LoopChoice:
             return self._explain(error)
         self._used_widths |= program.flow.findings.used_widths
         reasons = list(program.flow.reasons)
+        self._growing_sites.update(*(one.origins for one in reasons if one.cause is Cause.LENGTH))
         needs_text = [reason for reason in reasons if reason.cause is Cause.TEXT]
         may_widen = any(reason.cause is Cause.OVERFLOW for reason in reasons)
         has_text = needs_text or plan.has_text
@@ -312,10 +323,10 @@ class LoopChoice:
         return Reason(Cause.UNSUPPORTED, what, self._translator.place)
 
     def _settle_for_python(self, reason: Reason) -> None:
-        if not self.is_mostly_python:
+        if not self._has_settled:
             remark = "" if reason is self._winner.reason else ", which is slower"
             self._warn(reason, f"so plain Python computes most of {self._kernel.name}{remark}")
-            self.is_mostly_python = True
+            self.is_mostly_python = self._has_settled = True
 
     def _widen(self, reason: Reason) -> dict[Site, int] | None:
         """Return widths with more bits for the narrowest operations that may have overflowed, if there are any."""
@@ -324,7 +335,11 @@ class LoopChoice:
         if least >= WIDTH_MAX:
             return None
         self._widenings += 1
-        sites = reason.origins if self._widenings <= SINGLE_WIDENINGS_MAX else used
+        sites = set(reason.origins)
+        if reason.cause is Cause.LENGTH and self._widenings > 1:  # one long text usually leads to the next
+            sites |= self._growing_sites
+        elif self._widenings > SINGLE_WIDENINGS_MAX:
+            sites |= set(used)
         wider = {site: min(2 * least, WIDTH_MAX) for site in sites if used[site] < 2 * least}
         return {**self._plan.widths, **wider}
 

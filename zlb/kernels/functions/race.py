@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
 from itertools import filterfalse, islice
 from time import thread_time_ns
 
@@ -22,13 +23,17 @@ import numpy as np
 
 from zlb.kernels.functions.compiler.code import Reason
 from zlb.kernels.functions.loops import Batch
-from zlb.kernels.python_turns import python_turn
+from zlb.kernels.python_turns import TurnInterrupted, python_turn
 
 FIRST_REST_NS = 300_000_000
 """By then `LoopChoice` has reviewed any code that it might improve."""
 REST_GROWTH = 4
-INTEGERS_MIN = 1024
-"""Those before the first race. Python cannot stop within an integer, and may need a hundred times as long for it."""
+INTEGERS_MIN = 32
+"""Those before the first race, and in a batch. They fill the most lanes."""
+FEW_INTEGERS = 1024
+"""Python may need a hundred times as long for an integer. In a search of fewer, it is interrupted within one."""
+PATIENCE = 2
+"""That happens after `RACE_NS` and so many times the compiled code's time. A busy machine may make it too early."""
 RACE_NS = 60_000_000
 """Several ticks of the coarsest CPU clock, which is that of Windows."""
 HEAD_START = 0.01
@@ -55,7 +60,7 @@ class Race:
         """Held by the thread that reports. The others do not wait for it: their batches are not counted."""
         self._searched_ns = self._searched_count = 0
         self._due_ns = FIRST_REST_NS
-        self._integers_per_ns = 0.0
+        self._integers_per_ns = math.inf
         """The rate of the latest batch with compiled code."""
         self._raced_ns = 0
         """The length of the present race, in the time of the search with compiled code."""
@@ -69,8 +74,8 @@ class Race:
     def limit_batch(self) -> int:
         """Return how many integers the next batch may have, so that slow code does not run far beyond its rest."""
         wanted_ns = max(self._due_ns - self._searched_ns, RACE_NS)
-        estimate = int(self._integers_per_ns * wanted_ns)
-        return max(INTEGERS_MIN, min(estimate, self._searched_count))
+        estimate = min(self._integers_per_ns * wanted_ns, max(self._searched_count, FEW_INTEGERS))
+        return max(INTEGERS_MIN, int(estimate))
 
     def report(self, start: int, batch: Batch, finishing_ns: int, repeat: Repeat) -> None:
         """Count a batch that Python has finished in that CPU time, and race on its integers if that is due."""
@@ -99,7 +104,9 @@ class Race:
         reserve_ns = self._lead_ns + min(HEAD_START * self._searched_ns, RACE_NS)
         used_ns, repeated_count = 0.0, 0
         while step := list(islice(decided, min(repeated_count + 1, STEP_MAX))):
-            step_ns = _time_step(repeat, step)
+            patience_ns = RACE_NS + PATIENCE * total_ns * len(step) / decided_count
+            is_short = self._searched_count < FEW_INTEGERS
+            step_ns = _time_step(repeat, step, patience_ns if is_short else None)
             if step_ns is None:
                 return
             used_ns += FACTOR * step_ns
@@ -119,12 +126,28 @@ class Race:
         self._raced_ns, self._lead_ns = 0, 0.0
 
 
-def _time_step(repeat: Repeat, integers: list[int]) -> float | None:
+def _time_step(repeat: Repeat, integers: list[int], patience_ns: float | None) -> float | None:
     """Return None if the search was stopped. What only Python says about these integers is no part of the search."""
-    with python_turn, np.errstate(all="ignore"):
-        began_ns = thread_time_ns()
-        try:
+    deadline = nullcontext() if patience_ns is None else _interrupting(patience_ns)
+    try:
+        with deadline, np.errstate(all="ignore"), python_turn:
+            began_ns = thread_time_ns()
             has_finished = repeat(integers)
-        except Exception:  # noqa: BLE001 - such as a lack of memory, or a difference from numba: Python loses
-            return math.inf
-        return thread_time_ns() - began_ns if has_finished else None
+            return thread_time_ns() - began_ns if has_finished else None
+    except TurnInterrupted:  # whoever else interrupts has set the stop flag first
+        python_turn.evict(threading.get_ident())
+        return math.inf
+    except Exception:  # noqa: BLE001 - such as a lack of memory, or a difference from numba: Python loses
+        return math.inf
+
+
+@contextmanager
+def _interrupting(after_ns: float) -> Iterator[None]:
+    """Interrupt this thread's turn if the block lasts so long. No interrupt arrives after the block."""
+    timer = threading.Timer(after_ns / 1e9, python_turn.interrupt, [threading.get_ident()])
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+        timer.join()

@@ -358,7 +358,7 @@ METHODS: dict[tuple[Any, str], Translation] = {
     (np.ndarray, "copy"): library.copy_array,
 }
 LIST_CHANGES: dict[str, Translation] = {
-    "append": memory.append,
+    "append": sequences.append,
     "extend": library.extend,
     "insert": library.insert,
     "pop": library.pop,

@@ -109,6 +109,15 @@ def set_item(flow: Flow, container: Value, key: Value, item: Value) -> Value:
     return NONE
 
 
+def append(flow: Flow, items: Value, item: Value, /) -> Value:
+    """A text that is joined from one of the list's own may grow with each item."""
+    old = items.expect(List).item
+    pieces = strings.list_pieces(flow, item) if item in flow.joined_texts else []
+    if any(piece.type == old for piece in pieces):
+        item = _limit_growth(flow, old, item)
+    return memory.append(flow, items, item)
+
+
 def unpack(flow: Flow, value: Value, count: int) -> list[Value]:
     if isinstance(value.type, Generator):
         value = flow.inline(library.make_list, value)
