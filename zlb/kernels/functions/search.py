@@ -20,6 +20,21 @@ TURN_NS = 20_000_000
 """Batches are sized to keep Python for about this long, as other threads may wait for their turn."""
 
 
+NUMBERS = frozenset({bool, int, float})
+"""Equal results of these types have the same digest."""
+
+
+class _Digests(dict[Any, bytes]):
+    """The digests of one batch's results. Most kernels have few, and with dense hits packing costs more than testing."""
+
+    def __init__(self, pack: Callable[[Any], bytes | None]) -> None:
+        self._pack = pack
+
+    def __missing__(self, result: Any) -> bytes:
+        digest = self[result] = self._pack(result) or b""
+        return digest
+
+
 class FunctionSearch:
     """Searches for the hits of one function with given parameters; implements `Search`."""
 
@@ -91,20 +106,30 @@ class FunctionSearch:
         """Add the hits of a batch, and return the first integer that is not tested."""
         known = {n: result for n, result in zip(batch.integers, batch.results, strict=False) if result > 0}
         compute = partial(self._look_up, known) if known else self._compute
+        found: list[int] = []
+        digests: list[bytes] = []
+        packed = _Digests(self._kernel.pack)
+        wanted = hits_max - len(hits)
+        stopped_at = batch.stopped_at
         for n in integers:  # every step here costs a cheap kernel in Python a few percent
             if flag[0] and n not in known:
-                return n
+                stopped_at = n
+                break
             try:
                 if not (result := compute(n)):
                     continue
-                digest = self._kernel.pack(result)
+                digests.append(
+                    packed[result] if type(result) in NUMBERS else self._kernel.pack(result) or b""
+                )
             except Exception as error:
                 self._kernel.note_place(error, n)
                 raise
-            hits.append(Hit(n, digest or b""))
-            if len(hits) == hits_max:
-                return n + 1
-        return batch.stopped_at
+            found.append(n)
+            if len(found) == wanted:
+                stopped_at = n + 1
+                break
+        hits += make_hits(zip(found, digests, strict=True))
+        return stopped_at
 
     def _repeat(self, flag: memoryview, position: Position, integers: list[int]) -> bool:
         """See `race.Repeat`."""
