@@ -142,8 +142,10 @@ class BrokenSearcher:
         said = status.stdout + status.stderr
         if len(self._followed) >= 2:
             raise Stuck(f"the printed commands do not help: {[*self._followed, said]}")
-        if line := re.search(r"^to continue: (.+)", said, re.MULTILINE) or re.search(RETRY, said):
+        if line := re.search(r"^to continue: (.+)", said, re.MULTILINE):
             self._submit("sh", "-c", line[1])
+        elif line := re.search(RETRY, said):
+            self._retry(line[1].split())
         elif NO_TRACKER in said and "start it again" in said and self._is_tracker_broken():
             self._grid.make_room("tracker")
             self._grid.restart("tracker")
@@ -158,6 +160,14 @@ class BrokenSearcher:
             return False
         self._followed.append(said)
         return True
+
+    def _retry(self, words: list[str]) -> None:
+        """A laptop that has replaced the submitter is told who else may."""
+        ended = self._run(*words)
+        if ended.code and "the grid's owner may" in ended.stderr:
+            ended = self._grid.run("owner", words)
+        if ended.code:
+            raise Stuck(f"{' '.join(words)} has ended with {ended.code}: {ended.stderr}")
 
     def _is_tracker_broken(self) -> bool:
         """Return whether the machine that the status names still has the search's tracker."""

@@ -25,7 +25,7 @@ NUMBERS = frozenset({bool, int, float})
 
 
 class _Digests(dict[Any, bytes]):
-    """The digests of one batch's results. Most kernels have few, and with dense hits packing costs more than testing."""
+    """The digests of one batch's results. Most kernels have few; with dense hits, packing costs more than testing."""
 
     def __init__(self, pack: Callable[[Any], bytes | None]) -> None:
         self._pack = pack
