@@ -32,10 +32,13 @@ ROUNDS = 5
 """The median of so many rounds counts."""
 INTEGERS_MIN = 64
 """Fewer would only measure the cost of starting a search."""
+START_MAX = 2**63 - 100_000
+"""A round that began later would reach the last integer before its time is up."""
 
 
 def list_quiet_integers(function: Callable[[int], object], start: int) -> range:
     """Return those from `start` that Python computes in `ROUND_S`, up to the first that would fail a search."""
+    start = min(start, START_MAX)
     until, stop = thread_time() + ROUND_S, start
     while stop < 2**63 and (stop % INTEGERS_MIN or thread_time() < until or stop - start < INTEGERS_MIN):
         try:
