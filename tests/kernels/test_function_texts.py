@@ -16,8 +16,10 @@ from tests.modes.kernels.texts import HEAD
 from zlb.kernels.function_kernel import prepare_promptly
 from zlb.kernels.functions import loop_choice, native_loop, text_loops
 from zlb.kernels.functions.background import Background
+from zlb.kernels.functions.compiler.code import Block
 from zlb.kernels.functions.compiler.text import strings
 from zlb.kernels.functions.compiler.vectors import lanes
+from zlb.kernels.functions.compiler.vectors.instructions import read_function
 from zlb.kernels.functions.sources import collect_sources
 from zlb.kernels.interface import KernelError
 
@@ -564,3 +566,9 @@ def test_texts_that_outgrow_their_room_are_widened_together(compiled):
     loops = [f"{name} = ''\nfor k in range(n % 3 + 40):\n    {name} += str(k % 7)" for name in "abc"]
     check_compiled("\n".join([*loops, "return len(a + b + c)"]), vectors="scalar")
     assert len(compiled) == 4
+
+
+@pytest.mark.parametrize("line", ["%v1 = freeze i64 %n", "%v1 = add nsw i64 %n, 1", "unreachable"])
+def test_the_pass_for_lanes_rejects_an_unknown_instruction(line):
+    with pytest.raises(ValueError, match="does not know"):
+        read_function([Block("b0", [line])])

@@ -16,6 +16,7 @@ docs/internals/compiler.md follows one kernel through it. From the bottom up:
     values.py        the types that are inferred, and how two of them join
     code.py          basic blocks and instructions as text; giving up
     plans.py         what a search asks for: widths, text, lanes
+    registry.py      which function translates which built-in one
     routines.py      the rounds of hashes, as functions of their own
     flow.py          branches and loops, which join the variables' types
     integers.py      Python's integers; division.py divides them, and modular.py serves `pow(a, b, m)`
@@ -28,7 +29,7 @@ docs/internals/compiler.md follows one kernel through it. From the bottom up:
     twister.py       seeded `random`
     library.py       built-in functions that are written in Python, and translated like the user's
     numbers.py       operators on numbers, including NumPy's; operators.py has those on other types
-    intrinsics.py    the other built-in functions, and the table of all
+    intrinsics.py    the other built-in functions
     scopes.py        names
     expressions.py   the walk over the syntax tree, with statements.py and calls.py
     program.py       repeats that walk until no type changes

@@ -8,8 +8,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from zlb.kernels.functions.compiler import library
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.integers import WIDTH_MAX
+from zlb.kernels.functions.compiler.registry import translates
 from zlb.kernels.functions.compiler.values import (
     WORD,
     WORD_MAX,
@@ -87,11 +89,13 @@ def open_constant(flow: Flow, constant: Any) -> Value:
     return make_record([lift(flow, item) for item in constant], kind)
 
 
+@translates(library.list_keys)
 def list_keys(flow: Flow, keyed: Value, /) -> Value:
     """Return the sorted keys of a known set or dict."""
     return Value(Known(_sort_entries(flow, keyed)[0]))
 
 
+@translates(library.list_values)
 def list_values(flow: Flow, mapping: Value, /) -> Value:
     """Return the values of a known dict, in the order of `list_keys`."""
     return Value(Known(_sort_entries(flow, mapping)[1]))

@@ -5,8 +5,10 @@ from __future__ import annotations
 import operator
 from dataclasses import replace
 
+from zlb.kernels.functions.compiler import library
 from zlb.kernels.functions.compiler.code import FALSE, TRUE, Cause
 from zlb.kernels.functions.compiler.flow import Flow, read_cut
+from zlb.kernels.functions.compiler.registry import translates
 from zlb.kernels.functions.compiler.values import (
     WORD,
     WORD_MAX,
@@ -166,6 +168,7 @@ def measure_length(flow: Flow, a: Value, /) -> Value:
     return Value(Int(size.bounds.lo.bit_length(), size.bounds.hi.bit_length()), (length,))
 
 
+@translates(library.count_trailing_zeros)
 def count_trailing_zeros(flow: Flow, a: Value, /) -> Value:
     a = demand(flow, a)
     kind = f"i{a.bounds.width}"

@@ -1,13 +1,8 @@
-"""The functions, methods and attributes that compiled code has, each with its translation.
-
-A translation is either a function of `library.py`, or an intrinsic: a function that takes the `Flow` and the
-arguments' values, and emits instructions. Both have a signature that accepts no more than the original's.
-"""
+"""Finds the translations of functions, methods and attributes, and has those that need no module of their own."""
 
 from __future__ import annotations
 
 import functools
-import itertools
 import math
 import operator
 import random
@@ -19,15 +14,14 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 
 from zlb.kernels.functions.compiler import (
-    constants,
     floats,
     integers,
     library,
     memory,
-    modular,
     numbers,
     objects,
     operators,
+    registry,
     sequences,
     twister,
 )
@@ -41,6 +35,7 @@ from zlb.kernels.functions.compiler.constants import (
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.integers import ONE, ZERO
 from zlb.kernels.functions.compiler.objects import Member
+from zlb.kernels.functions.compiler.registry import Translation, translates
 from zlb.kernels.functions.compiler.text import digits, letters, methods, strings, words
 from zlb.kernels.functions.compiler.values import (
     NONE,
@@ -59,7 +54,6 @@ from zlb.kernels.functions.compiler.values import (
     split_record,
 )
 
-Translation = Callable[..., Any]
 DEFAULT_DTYPE = Value(Known(float))
 
 
@@ -74,7 +68,7 @@ class Method(NamedTuple):
 def find_function(function: object) -> Translation | None:
     if isinstance(function, Method):
         return function.translation or _refuse_method
-    return _FUNCTIONS.get(id(function))
+    return registry.FUNCTIONS.get(id(function))
 
 
 def find_method(owner: Value, name: str) -> Member | None:
@@ -86,7 +80,7 @@ def find_method(owner: Value, name: str) -> Member | None:
         return _bind(Method(methods.CLASS_METHODS[owner.constant, name], getattr(owner.constant, name)))
     if kind is random.Random and name in vars(twister.Random):
         return Member(Value(Known(getattr(owner.constant, name, None))))
-    translation = METHODS.get((np.integer if kind in NUMPY_INTEGERS else kind, name))
+    translation = registry.METHODS.get((np.integer if kind in NUMPY_INTEGERS else kind, name))
     is_constant = strings.is_text(owner) and strings.read_plain(owner) is not strings.VARYING
     if is_constant and type(vars(kind).get(name)) is MethodDescriptorType and name not in methods.SIZED:
         return _bind(Method(translation, vars(kind)[name]), owner)
@@ -240,15 +234,18 @@ def _make_zeros(flow: Flow, shape: Value, dtype: Value = DEFAULT_DTYPE) -> Value
     )
 
 
+@translates(library.unsupported)
 def _refuse(flow: Flow, what: Value, /) -> Value:
     flow.give_up(what.constant)
 
 
+@translates(twister.require_text)
 def _require_text(flow: Flow, /) -> Value:
     flow.require_text()
     return NONE
 
 
+@translates(twister.mix)
 def _mix_words(flow: Flow, *operands: Value) -> Value:
     """Translate `twister.mix` with 32 bits, of which a vector has twice as many, and multiplies them faster."""
     own, before, factor, addend = (words.narrow(flow, integers.demand(flow, one)) for one in operands)
@@ -286,76 +283,27 @@ FUNCTIONS: dict[Any, Translation] = {
     **{getattr(operator, name): partial(_apply, operators.compute, name) for name in ARITHMETIC},
     **{getattr(operator, name): partial(_apply, operators.compare, name) for name in floats.PREDICATES},
     abs: partial(_apply_unary, "abs"),
-    all: library.are_all_true,
-    any: library.is_any_true,
     bool: _test,
-    divmod: library.divide_with_remainder,
-    enumerate: library.count_items,
-    filter: library.filter_items,
     isinstance: _is_instance,
     len: _measure,
-    list: library.make_list,
-    map: library.map_items,
-    max: library.find_greatest,
-    min: library.find_least,
     int: _make_integer,
-    pow: library.power_modulo,
     range: _make_range,
-    reversed: library.reverse_items,
-    round: library.round_to_even,
-    sorted: library.sort_items,
-    sum: library.add_up,
     tuple: _make_tuple,
     type: _find_class,
-    zip: library.pair_items,
-    functools.reduce: library.fold,
-    itertools.count: library.count_from,
-    math.ceil: library.round_up,
-    math.comb: library.comb,
-    math.fabs: library.take_magnitude,
-    math.factorial: library.factorial,
-    math.floor: library.round_down,
     math.fmod: _fmod,
-    math.gcd: library.gcd,
-    math.isqrt: library.isqrt,
-    math.lcm: library.lcm,
-    math.log: library.take_logarithm,
     math.pow: _raise_float,
-    math.prod: library.multiply_all,
     math.sqrt: _take_root,
     operator.index: numbers.read_index,
-    np.arange: library.make_steps,
-    np.array: library.make_array,
     np.empty: _make_zeros,
-    np.full: library.make_full,
-    np.ones: library.make_ones,
     np.sqrt: _take_numpy_root,
     np.zeros: _make_zeros,
-    library.allocate_items: memory.allocate_items,
-    library.as_sequence: sequences.open_sequence,
     library.call_c_log: partial(_call_c, "log"),
-    library.count_trailing_zeros: integers.count_trailing_zeros,
-    library.delete_item: memory.delete_item,
-    library.is_wide: modular.is_wide,
-    library.multiply_modulo: modular.multiply,
-    library.prepare_modulus: modular.prepare,
-    library.list_keys: constants.list_keys,
-    library.list_values: constants.list_values,
-    library.unsupported: _refuse,
     random.Random: twister.Random,
-    twister.mix: _mix_words,
-    twister.require_text: _require_text,
 }
 METHODS: dict[tuple[Any, str], Translation] = {
     **methods.METHODS,
     **{(kind, "bit_count"): integers.count_ones for kind in (int, bool, np.integer)},
     **{(kind, "bit_length"): integers.measure_length for kind in (int, bool)},
-    **{(kind, "is_integer"): library.is_integer for kind in FLOAT_KINDS},
-    **{(kind, "count"): library.count_equal for kind in (list, tuple)},
-    **{(kind, "index"): library.find_index for kind in (list, tuple)},
-    (list, "copy"): library.make_list,
-    (dict, "get"): library.look_up_or,
-    (np.ndarray, "copy"): library.copy_array,
 }
 LIST_CHANGES: dict[str, Translation] = {
     "append": sequences.append,
@@ -366,5 +314,5 @@ LIST_CHANGES: dict[str, Translation] = {
     "sort": library.sort_in_place,
 }
 """Only for lists that compiled code has made."""
-_FUNCTIONS = {id(function): translation for function, translation in FUNCTIONS.items()}
-"""By identity, as hashing the user's callable would run the user's code."""
+registry.FUNCTIONS.update((id(function), translation) for function, translation in FUNCTIONS.items())
+registry.METHODS.update(METHODS)

@@ -1,17 +1,21 @@
 """Built-in functions and operators, written in the Python that the compiler translates. zlb never calls them.
 
 Each call is translated with its own types, so a test of a type costs nothing. `raise` gives up, and Python then raises
-its own exception. The functions that have no body are defined in `intrinsics.py`.
+its own exception. An intrinsic translates each function that has no body.
 """
 
 from __future__ import annotations
 
+import functools
+import itertools
 import math
 import operator
 import sys
 from typing import Any
 
 import numpy as np
+
+from zlb.kernels.functions.compiler.registry import translates, translates_method
 
 COMPENSATES_SUMS = sys.version_info >= (3, 12)
 MISSING = object()
@@ -79,6 +83,7 @@ def power(base: Any, exponent: Any) -> Any:
     return result
 
 
+@translates(pow)
 def power_modulo(base: Any, exp: Any, mod: Any = None) -> Any:
     if mod is None:
         return base**exp
@@ -121,10 +126,12 @@ def invert_modulo(number: Any, modulus: Any) -> Any:
     return factor
 
 
+@translates(divmod)
 def divide_with_remainder(a: Any, b: Any, /) -> Any:
     return a // b, a % b
 
 
+@translates(math.isqrt)
 def isqrt(n: Any, /) -> Any:
     n = operator.index(n)
     if n < 0:
@@ -139,6 +146,7 @@ def isqrt(n: Any, /) -> Any:
     return root
 
 
+@translates(math.gcd)
 def gcd(*integers: Any) -> Any:
     if len(integers) == 2:
         return gcd_of_two(integers[0], integers[1])
@@ -160,6 +168,7 @@ def gcd_of_two(a: Any, b: Any) -> Any:
     return a << shared
 
 
+@translates(math.lcm)
 def lcm(*integers: Any) -> Any:
     multiple = 1
     for integer in integers:
@@ -168,6 +177,7 @@ def lcm(*integers: Any) -> Any:
     return multiple
 
 
+@translates(math.factorial)
 def factorial(n: Any, /) -> Any:
     if not 0 <= operator.index(n) < 2**31:
         raise ValueError
@@ -177,6 +187,7 @@ def factorial(n: Any, /) -> Any:
     return product
 
 
+@translates(math.comb)
 def comb(n: Any, k: Any, /) -> Any:
     n, k = operator.index(n), operator.index(k)
     if n < 0 or k < 0:
@@ -208,6 +219,7 @@ def divide_floats(a: Any, b: Any) -> Any:
     return whole + 1.0 if quotient - whole > 0.5 else whole
 
 
+@translates(math.floor)
 def round_down(number: Any, /) -> Any:
     if isinstance(number, int):
         return int(number)
@@ -215,6 +227,7 @@ def round_down(number: Any, /) -> Any:
     return whole - 1 if float(whole) > float(number) else whole
 
 
+@translates(math.ceil)
 def round_up(number: Any, /) -> Any:
     if isinstance(number, int):
         return int(number)
@@ -222,6 +235,7 @@ def round_up(number: Any, /) -> Any:
     return whole + 1 if float(whole) < float(number) else whole
 
 
+@translates(round)
 def round_to_even(number: Any) -> Any:
     if isinstance(number, int | np.integer):
         return int(number)
@@ -234,16 +248,19 @@ def round_to_even(number: Any) -> Any:
     return whole
 
 
+@translates(math.log)
 def take_logarithm(number: Any, base: Any = MISSING, /) -> Any:
     return call_c_log(number) if base is MISSING else call_c_log(number) / call_c_log(base)
 
 
+@translates(math.fabs)
 def take_magnitude(number: Any, /) -> Any:
     if type(number) is str:
         raise TypeError
     return abs(float(number))
 
 
+@translates_method("is_integer", float, np.float64)
 def is_integer(number: Any, /) -> Any:
     if abs(number) < 2.0**52:
         return float(int(number)) == float(number)
@@ -253,6 +270,7 @@ def is_integer(number: Any, /) -> Any:
 # Reductions
 
 
+@translates(sum)
 def add_up(items: Any, /, start: Any = 0) -> Any:
     if type(start) is str or type(start) is bytes:
         raise TypeError
@@ -276,12 +294,14 @@ def add_up(items: Any, /, start: Any = 0) -> Any:
     return total
 
 
+@translates(math.prod)
 def multiply_all(items: Any, /, *, start: Any = 1) -> Any:
     for item in items:
         start = start * item
     return start
 
 
+@translates(all)
 def are_all_true(items: Any, /) -> Any:
     for item in items:  # noqa: SIM110 - this is `all`
         if not item:
@@ -289,6 +309,7 @@ def are_all_true(items: Any, /) -> Any:
     return True
 
 
+@translates(any)
 def is_any_true(items: Any, /) -> Any:
     for item in items:  # noqa: SIM110 - this is `any`
         if item:
@@ -296,12 +317,14 @@ def is_any_true(items: Any, /) -> Any:
     return False
 
 
+@translates(min)
 def find_least(*items: Any) -> Any:
     if len(items) == 2:
         return items[1] if items[1] < items[0] else items[0]  # noqa: FURB136 - this is `min`
     return find_first(items[0] if len(items) == 1 else items, operator.lt)
 
 
+@translates(max)
 def find_greatest(*items: Any) -> Any:
     if len(items) == 2:
         return items[1] if items[1] > items[0] else items[0]  # noqa: FURB136 - this is `max`
@@ -318,6 +341,7 @@ def find_first(items: Any, precedes: Any) -> Any:
     return best
 
 
+@translates(functools.reduce)
 def fold(function: Any, items: Any, result: Any = MISSING, /) -> Any:
     for item in items:
         result = item if result is MISSING else function(result, item)
@@ -329,6 +353,7 @@ def fold(function: Any, items: Any, result: Any = MISSING, /) -> Any:
 # Iterators
 
 
+@translates(enumerate)
 def count_items(iterable: Any, start: Any = 0) -> Any:
     number = operator.index(start)
     for item in iterable:
@@ -336,6 +361,7 @@ def count_items(iterable: Any, start: Any = 0) -> Any:
         number += 1
 
 
+@translates(itertools.count)
 def count_from(start: Any = 0, step: Any = 1) -> Any:
     if type(start) is not int or type(step) is not int:
         unsupported("count() of anything but Python's integers")
@@ -344,6 +370,7 @@ def count_from(start: Any = 0, step: Any = 1) -> Any:
         start += step
 
 
+@translates(zip)
 def pair_items(first: Any, second: Any, /) -> Any:
     others, at = as_sequence(second), 0
     for item in first:
@@ -353,6 +380,7 @@ def pair_items(first: Any, second: Any, /) -> Any:
         at += 1  # noqa: SIM113 - `enumerate` is a further loop to translate
 
 
+@translates(reversed)
 def reverse_items(sequence: Any, /) -> Any:
     """This is no generator, because `reversed` reads the length at once."""
     items = as_sequence(sequence)
@@ -364,11 +392,13 @@ def read_backwards(items: Any, length: Any) -> Any:
         yield items[at]
 
 
+@translates(map)
 def map_items(function: Any, items: Any, /) -> Any:
     for item in items:
         yield function(item)
 
 
+@translates(filter)
 def filter_items(function: Any, items: Any, /) -> Any:
     for item in items:
         if item if function is None else function(item):
@@ -430,6 +460,7 @@ def look_up(mapping: Any, key: Any) -> Any:
     return list_values(mapping)[at]
 
 
+@translates_method("get", dict)
 def look_up_or(mapping: Any, key: Any, default: Any = None, /) -> Any:
     at = find_key(list_keys(mapping), key)
     return default if at < 0 else list_values(mapping)[at]
@@ -442,10 +473,12 @@ def compare_sequences(a: Any, b: Any, compare: Any) -> Any:
     return compare(len(a), len(b))
 
 
+@translates_method("count", list, tuple)
 def count_equal(items: Any, item: Any, /) -> Any:
     return add_up(1 for other in items if is_same(other, item))
 
 
+@translates_method("index", list, tuple)
 def find_index(items: Any, item: Any, /) -> Any:
     for at in range(len(items)):
         if is_same(items[at], item):
@@ -456,6 +489,8 @@ def find_index(items: Any, item: Any, /) -> Any:
 # Lists
 
 
+@translates(list)
+@translates_method("copy", list)
 def make_list(items: Any = (), /) -> Any:
     return [item for item in items]  # noqa: C416 - this is `list`
 
@@ -541,6 +576,7 @@ def sort_in_place(items: Any, /, *, reverse: Any = False) -> None:
             items[at] = item
 
 
+@translates(sorted)
 def sort_items(iterable: Any, /, *, reverse: Any = False) -> Any:
     if type(iterable) is str:
         return sort_letters(iterable, reverse)
@@ -561,14 +597,17 @@ def fill_array(array: Any, item: Any) -> Any:
     return array
 
 
+@translates(np.ones)
 def make_ones(shape: Any, dtype: Any = float) -> Any:
     return fill_array(np.zeros(shape, dtype), 1)
 
 
+@translates(np.full)
 def make_full(shape: Any, fill_value: Any, dtype: Any = None) -> Any:
     return fill_array(np.zeros(shape, type(fill_value) if dtype is None else dtype), fill_value)
 
 
+@translates(np.arange)
 def make_steps(*bounds: Any, dtype: Any = int) -> Any:
     for bound in bounds:
         if type(bound) is not int or abs(bound) >= 2**31:
@@ -576,6 +615,7 @@ def make_steps(*bounds: Any, dtype: Any = int) -> Any:
     return make_array(range(*bounds), dtype)
 
 
+@translates(np.array)
 def make_array(items: Any, /, dtype: Any = None) -> Any:
     if len(as_sequence(items)) == 0 or type(items) in (bytes, bytearray):
         unsupported("np.array() of no numbers")
@@ -587,5 +627,6 @@ def make_array(items: Any, /, dtype: Any = None) -> Any:
     return array
 
 
+@translates_method("copy", np.ndarray)
 def copy_array(array: Any, /) -> Any:
     return make_array(array)

@@ -7,10 +7,11 @@ from dataclasses import replace
 
 import numpy as np
 
-from zlb.kernels.functions.compiler import integers
+from zlb.kernels.functions.compiler import integers, library
 from zlb.kernels.functions.compiler.code import FALSE, Cause
 from zlb.kernels.functions.compiler.constants import describe_item
 from zlb.kernels.functions.compiler.flow import Flow
+from zlb.kernels.functions.compiler.registry import translates
 from zlb.kernels.functions.compiler.values import (
     NONE,
     WORD,
@@ -98,6 +99,7 @@ def append(flow: Flow, items: Value, item: Value, /) -> Value:
     return NONE
 
 
+@translates(library.allocate_items)
 def allocate_items(flow: Flow, items: Value, length: Value, /) -> Value:
     """Give an empty list a length. Its items have no values yet."""
     header, count = items.parts[0], _limit_size(flow, length).parts[0]
@@ -107,6 +109,7 @@ def allocate_items(flow: Flow, items: Value, length: Value, /) -> Value:
     return NONE
 
 
+@translates(library.delete_item)
 def delete_item(flow: Flow, items: Value, index: Value, /) -> Value:
     """Remove an item of a list. The index counts from the start, and is valid."""
     at, size = flow.resize(index, WORD), _measure_item(items.expect(List))

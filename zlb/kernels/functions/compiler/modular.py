@@ -7,18 +7,21 @@ integers", with the whole modulus as one digit.
 
 from __future__ import annotations
 
-from zlb.kernels.functions.compiler import division, integers
+from zlb.kernels.functions.compiler import division, integers, library
 from zlb.kernels.functions.compiler.flow import Flow
+from zlb.kernels.functions.compiler.registry import translates
 from zlb.kernels.functions.compiler.values import Int, Value, make_int, make_record, split_record
 
 NARROW_MAX = 2**31
 """Up to here, a product fits a word, and one instruction divides it."""
 
 
+@translates(library.is_wide)
 def is_wide(flow: Flow, modulus: Value, /) -> Value:
     return make_int(modulus.bounds.hi > NARROW_MAX, bool)
 
 
+@translates(library.prepare_modulus)
 def prepare(flow: Flow, modulus: Value, /) -> Value:
     """Return a positive modulus, that modulus with its top bit set, the shift between them, and the reciprocal."""
     modulus = integers.assume(flow, integers.demand(flow, modulus), 1, modulus.bounds.hi)
@@ -34,6 +37,7 @@ def prepare(flow: Flow, modulus: Value, /) -> Value:
     )
 
 
+@translates(library.multiply_modulo)
 def multiply(flow: Flow, a: Value, b: Value, prepared: Value, /) -> Value:
     """Return `a * b % modulus`. Both factors are remainders."""
     modulus, *rest = split_record(prepared)

@@ -14,6 +14,7 @@ from zlb.kernels.functions.compiler import integers, library, memory, numbers
 from zlb.kernels.functions.compiler.code import Cause, PathEnded
 from zlb.kernels.functions.compiler.constants import ROW_KINDS, lift, open_constant
 from zlb.kernels.functions.compiler.flow import Flow
+from zlb.kernels.functions.compiler.registry import translates
 from zlb.kernels.functions.compiler.text import strings
 from zlb.kernels.functions.compiler.values import (
     NONE,
@@ -39,6 +40,7 @@ SHORT_BYTES_MAX = 128
 UNROLLED_ITEMS_MAX = 16
 
 
+@translates(library.as_sequence)
 def open_sequence(flow: Flow, value: Value, /) -> Value:
     """Return a record, an array, a list, a text or its sorted letters."""
     is_short = (

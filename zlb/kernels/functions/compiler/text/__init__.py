@@ -10,5 +10,5 @@ binary.py       encodings, `to_bytes` and `struct`
 letters.py      `sorted` of a string, and small sets
 hashing.py      the padding and the blocks of a hash
 library.py      the functions and classes that are written in Python
-methods.py      the tables of all these
+methods.py      tables of the intrinsics
 """

@@ -7,12 +7,14 @@ from functools import partial
 
 from zlb.kernels.functions.compiler import integers
 from zlb.kernels.functions.compiler.flow import Flow
+from zlb.kernels.functions.compiler.registry import translates
 from zlb.kernels.functions.compiler.routines import FUNCTIONS, INLINED_SIZE_MAX, SIZES, Routine
-from zlb.kernels.functions.compiler.text import strings, words
+from zlb.kernels.functions.compiler.text import library, strings, words
 from zlb.kernels.functions.compiler.values import ANY_BYTE, Value, make_int, make_text
 from zlb.kernels.hashes.functions.hash_function import HashFunction, compress
 
 
+@translates(library.compute_digest)
 def compute_digest(flow: Flow, algorithm: Value, message: Value, /) -> Value:
     function = FUNCTIONS[strings.read_option(flow, algorithm, "a hash")]
     message = strings.open_text(flow, message, bytes)

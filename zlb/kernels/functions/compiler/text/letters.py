@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from zlb.kernels.functions.compiler import integers, numbers
+from zlb.kernels.functions.compiler import library as general
 from zlb.kernels.functions.compiler.code import TRUE, Cause
 from zlb.kernels.functions.compiler.constants import lift
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.integers import ONE, ZERO
-from zlb.kernels.functions.compiler.text import scans, strings, words
+from zlb.kernels.functions.compiler.registry import translates
+from zlb.kernels.functions.compiler.text import library, scans, strings, words
 from zlb.kernels.functions.compiler.text.words import compute
 from zlb.kernels.functions.compiler.values import Int, Known, Letters, SmallSet, Value, make_int, make_text
 
@@ -20,6 +22,7 @@ SET_OPERATORS = {"and_": "and", "or_": "or", "xor": "xor"}
 OTHER_MEMBER = "a set of anything but ASCII characters and integers below 128"
 
 
+@translates(general.sort_letters)
 def sort_letters(flow: Flow, text: Value, reverse: Value, /) -> Value:
     text = strings.open_text(flow, text, str)
     flow.require_text()
@@ -51,6 +54,7 @@ def _is_letter(item: object) -> bool:
     return type(item) is str and len(item) == 1 and item.isascii()
 
 
+@translates(library.open_set)
 def open_set(flow: Flow, value: Value, /) -> Value:
     """Return a set that the kernel has made, or a global one, as a `SmallSet`."""
     if isinstance(value.type, SmallSet):
@@ -63,10 +67,12 @@ def open_set(flow: Flow, value: Value, /) -> Value:
     return members
 
 
+@translates(library.make_empty_set)
 def make_empty_set(flow: Flow, /) -> Value:
     return EMPTY_SET
 
 
+@translates(library.add_member)
 def add_member(flow: Flow, members: Value, member: Value, /) -> Value:
     """Return a new set."""
     code, first = _number_member(flow, member)

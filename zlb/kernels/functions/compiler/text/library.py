@@ -1,13 +1,17 @@
 """Functions of text, and the objects of hashlib and hmac, in the Python that the compiler translates.
 
-zlb never calls them. Those that have no body are defined in `methods.py`.
+zlb never calls them. An intrinsic translates each that has no body.
 """
 
 from __future__ import annotations
 
+import binascii
+import hashlib
+import hmac
 from typing import Any
 
 from zlb.kernels.functions.compiler.library import MISSING, unsupported
+from zlb.kernels.functions.compiler.registry import translates, translates_method
 
 CHUNK = 8
 """The bytes of a text that `replace` and `split` take at a time."""
@@ -52,6 +56,7 @@ def mask_key(key: Any, byte: Any) -> Any:
 # Strings and bytes
 
 
+@translates_method("join", str, bytes)
 def join(separator: Any, items: Any, /) -> Any:
     letters = read_letters(items)
     if letters is not None and separator == "":
@@ -63,6 +68,7 @@ def join(separator: Any, items: Any, /) -> Any:
     return text
 
 
+@translates_method("zfill", str, bytes)
 def fill_with_zeros(text: Any, width: Any, /) -> Any:
     zero, signs = ("0", "+-") if type(text) is str else (b"0", b"+-")
     if may_contain(text, signs) and text.startswith((signs[:1], signs[1:])):
@@ -74,6 +80,7 @@ def may_contain(text: Any, letters: Any) -> Any:
     """Return False if the type of a text excludes all these constant characters."""
 
 
+@translates_method("capitalize", str, bytes)
 def capitalize(text: Any, /) -> Any:
     return text[:1].upper() + text[1:].lower()
 
@@ -91,22 +98,27 @@ def count_leading(text: Any, letters: Any) -> Any:
     return count
 
 
+@translates_method("lstrip", str, bytes)
 def strip_left(text: Any, letters: Any = None, /) -> Any:
     return text[count_leading(text, letters) :]
 
 
+@translates_method("rstrip", str, bytes)
 def strip_right(text: Any, letters: Any = None, /) -> Any:
     return text[: len(text) - count_leading(text[::-1], letters)]
 
 
+@translates_method("strip", str, bytes)
 def strip(text: Any, letters: Any = None, /) -> Any:
     return strip_right(strip_left(text, letters), letters)
 
 
+@translates_method("removeprefix", str, bytes)
 def remove_prefix(text: Any, prefix: Any, /) -> Any:
     return text[len(prefix) :] if text.startswith(prefix + text[:0]) else text
 
 
+@translates_method("removesuffix", str, bytes)
 def remove_suffix(text: Any, suffix: Any, /) -> Any:
     return text[: len(text) - len(suffix)] if text.endswith(suffix + text[:0]) else text
 
@@ -129,6 +141,7 @@ def replace(text: Any, old: Any, new: Any, count: Any, /) -> Any:
     return result
 
 
+@translates_method("split", str, bytes)
 def split(text: Any, sep: Any) -> Any:
     """`find` compares all places of its text, so it gets a chunk at a time."""
     if type(sep) is not type(text) or not sep:
@@ -149,6 +162,7 @@ def fit_room(text: Any) -> Any:
     """Return a text in the room of one that grows, because it is probably much shorter than its type."""
 
 
+@translates(bytes)
 def make_bytes(source: Any = b"", /, encoding: Any = MISSING) -> Any:
     if type(source) is str and encoding is not MISSING:
         return source.encode(encoding)
@@ -172,12 +186,14 @@ def is_buffer(value: Any) -> Any:
     """Return whether a value is a NumPy array, whose memory `bytes` would copy."""
 
 
+@translates(binascii.hexlify)
 def hexlify(data: Any, /) -> Any:
     if type(data) is not bytes:
         unsupported("hexlify() of anything but bytes")
     return data.hex().encode()
 
 
+@translates(binascii.unhexlify)
 def unhexlify(text: Any, /) -> Any:
     digits = text.decode() if type(text) is bytes else text
     if digits and not digits.isalnum():
@@ -188,6 +204,7 @@ def unhexlify(text: Any, /) -> Any:
 # Sets
 
 
+@translates(set)
 def make_set(items: Any = (), /) -> Any:
     if is_set(items):
         return open_set(items)
@@ -201,14 +218,17 @@ def is_set(value: Any) -> Any:
     """Return whether a value is a set or a frozenset."""
 
 
+@translates_method("issubset", set, frozenset)
 def is_subset(members: Any, others: Any, /) -> Any:
     return open_set(members) <= make_set(others)
 
 
+@translates_method("issuperset", set, frozenset)
 def is_superset(members: Any, others: Any, /) -> Any:
     return open_set(members) >= make_set(others)
 
 
+@translates_method("isdisjoint", set, frozenset)
 def is_disjoint(members: Any, others: Any, /) -> Any:
     return not open_set(members) & make_set(others)
 
@@ -249,28 +269,34 @@ class KeyedHash(Hash):
         return compute_digest(self._algorithm, self._outer_key + inner)
 
 
+@translates(hashlib.new)
 def new_hash(name: Any, data: Any = b"", *, usedforsecurity: Any = True) -> Any:
     if type(name) is not str:
         raise TypeError
     return Hash(name_hash(name), data)
 
 
+@translates(hashlib.md5)
 def new_md5(data: Any = b"", /, *, usedforsecurity: Any = True) -> Any:
     return Hash("md5", data)
 
 
+@translates(hashlib.sha1)
 def new_sha1(data: Any = b"", /, *, usedforsecurity: Any = True) -> Any:
     return Hash("sha1", data)
 
 
+@translates(hashlib.sha256)
 def new_sha256(data: Any = b"", /, *, usedforsecurity: Any = True) -> Any:
     return Hash("sha256", data)
 
 
+@translates(hashlib.sha512)
 def new_sha512(data: Any = b"", /, *, usedforsecurity: Any = True) -> Any:
     return Hash("sha512", data)
 
 
+@translates(hmac.new)
 def new_hmac(key: Any, msg: Any = None, digestmod: Any = "") -> Any:
     algorithm = name_hash(digestmod)
     size = 128 if algorithm == "sha512" else 64
@@ -280,9 +306,11 @@ def new_hmac(key: Any, msg: Any = None, digestmod: Any = "") -> Any:
     return KeyedHash(algorithm, message, mask_key(block, 0x5C))
 
 
+@translates(hmac.digest)
 def compute_hmac(key: Any, msg: Any, digest: Any) -> Any:
     return new_hmac(key, b"" + msg, digest).digest()
 
 
+@translates(hmac.compare_digest)
 def compare_digests(a: Any, b: Any, /) -> Any:
     return a.startswith(b + a[:0]) and len(a) == len(b)

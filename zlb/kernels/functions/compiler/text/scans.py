@@ -10,7 +10,8 @@ from zlb.kernels.functions.compiler.code import FALSE, Cause
 from zlb.kernels.functions.compiler.constants import lift
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.integers import ONE, ZERO
-from zlb.kernels.functions.compiler.text import strings, words
+from zlb.kernels.functions.compiler.registry import translates
+from zlb.kernels.functions.compiler.text import library, strings, words
 from zlb.kernels.functions.compiler.text.strings import build, calculate, measure, open_text, read_row
 from zlb.kernels.functions.compiler.values import (
     ASCII,
@@ -202,6 +203,7 @@ def _list_ranges(wanted: int, possible: int) -> Iterator[tuple[int, int]]:
             yield lowest.bit_length() - 1, run.bit_length() - 1
 
 
+@translates(library.list_spaces)
 def list_spaces(flow: Flow, text: Value, /) -> Value:
     """Return the characters that `strip` removes by default."""
     codes = find_codes(text.type.kind, "isspace")

@@ -12,7 +12,8 @@ from zlb.kernels.functions.compiler.code import FALSE, TRUE, Cause, PathEnded
 from zlb.kernels.functions.compiler.constants import lift
 from zlb.kernels.functions.compiler.flow import ROOM_MAX, Flow
 from zlb.kernels.functions.compiler.integers import ONE, ZERO
-from zlb.kernels.functions.compiler.text import words
+from zlb.kernels.functions.compiler.registry import translates
+from zlb.kernels.functions.compiler.text import library, words
 from zlb.kernels.functions.compiler.values import (
     ANY_BYTE,
     NONE,
@@ -145,6 +146,7 @@ def read_count(flow: Flow, value: Value) -> Value:
     return integers.assume(flow, count, 0, room)
 
 
+@translates(library.fit_room)
 def fit_room(flow: Flow, text: Value, /) -> Value:
     """See `library.fit_room`. After the largest room, the text keeps its own."""
     text, room = open_text(flow, text), flow.find_room()

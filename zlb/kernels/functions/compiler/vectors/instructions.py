@@ -9,6 +9,10 @@ from typing import NamedTuple
 from zlb.kernels.functions.compiler.code import Block
 
 CASTS = ("zext", "sext", "trunc", "bitcast", "sitofp", "uitofp", "fptosi")
+BINARY = (
+    *("add", "sub", "mul", "udiv", "sdiv", "urem", "srem", "shl", "lshr", "ashr", "and", "or", "xor"),
+    *("fadd", "fsub", "fmul", "fdiv"),
+)
 TYPED = re.compile(r"\b(i\d+|double|ptr) (?!to\b)([%\w.-]+)")
 CALL = re.compile(r"(void|\w+|\{.*?\}) ([@%][\w.]+)\((.*)\)")
 Function = dict[str, list["Instruction"]]
@@ -123,4 +127,6 @@ def _parse(line: str) -> Instruction:
             return Instruction(name, opcode, "i1", (*operands, Operand(words[1], words[-1])), words[0])
     if opcode in CASTS:
         return Instruction(name, opcode, words[-1], operands)
+    if opcode not in BINARY or len(words) != 3:  # a guess might be wrong code
+        raise ValueError(f"the pass for lanes does not know `{text}`")
     return Instruction(name, opcode, words[0], (*operands, Operand(words[0], words[-1])))

@@ -1,0 +1,36 @@
+"""The translations of built-in functions and methods. Each is registered where it is defined, or in a table.
+
+A translation is either a function of a `library.py`, or an intrinsic: a function that takes the `Flow` and the
+arguments' values, and emits instructions. Both have a signature that accepts no more than the original's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+Translation = Callable[..., Any]
+Defined = TypeVar("Defined", bound=Translation)
+
+FUNCTIONS: dict[int, Translation] = {}
+"""By the original's id, as hashing the user's callable would run the user's code."""
+METHODS: dict[tuple[type, str], Translation] = {}
+"""By the class and the name. The owner is the first argument."""
+
+
+def translates(*originals: object) -> Callable[[Defined], Defined]:
+    """Register the translation of functions that live as long as the process."""
+
+    def register(translation: Defined) -> Defined:
+        FUNCTIONS.update((id(original), translation) for original in originals)
+        return translation
+
+    return register
+
+
+def translates_method(name: str, *kinds: type) -> Callable[[Defined], Defined]:
+    def register(translation: Defined) -> Defined:
+        METHODS.update(((kind, name), translation) for kind in kinds)
+        return translation
+
+    return register
