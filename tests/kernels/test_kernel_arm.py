@@ -15,11 +15,13 @@ import numpy as np
 import pytest
 from llvmlite import binding
 
+from tests.kernels.test_function_hashes import SHA_BODIES
+from tests.kernels.test_function_texts import draw
 from tests.kernels.wide_divisions import divide_by_wide_integers, divide_wide_integers
 from tests.modes.kernels import player
 from tests.modes.kernels.programs import draw_text_kernel
 from tests.support.skips import needs_programs
-from zlb.kernels.functions.compiler import module
+from zlb.kernels.functions.compiler import module, sha_routines
 from zlb.kernels.functions.compiler.module import Frame
 from zlb.kernels.functions.native_loop import NativeLoop, optimise
 from zlb.kernels.hashes.codegen import compile_cache, cpu_variants, search_loop
@@ -195,20 +197,27 @@ def test_arm_finds_what_hashlib_finds(
     assert {spec.variant.name for spec in called} == {variant}
 
 
-def search_on_arm(kernel, start, count, tmp_path, monkeypatch):
+def search_on_arm(kernel, start, count, tmp_path, monkeypatch, sha=None):
     """Return the results that are not 0, by their integers. The kernel may call no C function."""
     player.review_at_once(monkeypatch.setattr)
     monkeypatch.setattr(module, "list_supported", lambda: [VARIANTS["generic"]])
+    monkeypatch.setattr(sha_routines, "choose_instructions", lambda: None)  # not those of this CPU
     programs = []
     prepare_for_this_cpu = NativeLoop.__init__
 
-    def note_program(loop, program, arena_bytes):
+    def note_program(loop, program, arena_bytes, **options):
         programs.append(program)
-        prepare_for_this_cpu(loop, program, arena_bytes)
+        prepare_for_this_cpu(loop, program, arena_bytes, **options)
 
     monkeypatch.setattr(NativeLoop, "__init__", note_program)
     kernel.prepare({}).search(start, start + count, np.zeros(1, np.uint8), count)  # widens its operations
-    machine, translated = make_machine(), programs[-1].format_module(is_x86=False)
+    flow = programs[-1].flow
+    flow.routines = {
+        routine._replace(sha=sha if routine.algorithm in ("sha224", "sha256") else None): name
+        for routine, name in flow.routines.items()
+    }
+    machine = make_machine(features="+neon,+sha2" if sha else "")
+    translated = programs[-1].format_module(is_x86=False)
     link(machine, optimise(translated.text, machine, translated.routines), tmp_path / "search")
 
     offsets = {"stop_flag": 512, "addresses": 576, "results": 1024, "records": 8192, "arena": 32768}
@@ -232,9 +241,18 @@ def test_arm_divides_wide_integers_as_python_does(kernel, tmp_path, monkeypatch)
 def test_arm_computes_generated_kernels_with_text_as_python_does(seed, tmp_path, monkeypatch):
     kernel, start = player.load_puzzle(draw_text_kernel(Random(seed), ()), tmp_path), 10**9 * (seed % 2)
     with player.using("generic"):
-        results = search_on_arm(kernel, start, 70, tmp_path, monkeypatch)
+        results = search_on_arm(kernel, start, 70, tmp_path, monkeypatch, "arm" if seed % 3 else None)
     compiled = [n for n in range(start, start + 70) if results.get(n, 0) >= 0]
     assert compiled and [results.get(n, 0) for n in compiled] == list(map(kernel, compiled))
+
+
+@pytest.mark.parametrize("body", SHA_BODIES.values(), ids=SHA_BODIES)
+@pytest.mark.parametrize("vectors", ["generic", "scalar"])
+def test_arm_uses_its_sha_instructions_in_own_kernels(body, vectors, tmp_path, monkeypatch):
+    kernel = player.load_puzzle(draw(body), tmp_path)
+    with player.using(vectors):
+        results = search_on_arm(kernel, 60, 70, tmp_path, monkeypatch, "arm")
+    assert results == {n: kernel(n) for n in range(60, 130)}
 
 
 @needs_programs("llvm-mca")

@@ -77,7 +77,11 @@ def using(vectors: str) -> Iterator[None]:
         if vectors and find_spec(name := "zlb.kernels.functions.compiler.module"):  # not in 0.12.0
             module = import_module(name)
             patches.enter_context(patch.object(module, "wants_lanes", lambda _: vectors != "scalar"))
-        if vectors in (variant.name for variant in list_supported()):
+        supported = [variant.name for variant in list_supported()]
+        is_emulated = vectors == "emulated" or (vectors == "shani" and vectors not in supported)
+        if is_emulated and "sse2" in supported and find_spec("zlb.kernels.functions.compiler.sha_routines"):
+            patches.enter_context(import_module("tests.modes.kernels.sha_emulation").emulating_sha())
+        elif vectors in supported:
             patches.enter_context(patch.dict(os.environ, ZLB_SIMD=vectors))
         yield
 

@@ -27,8 +27,8 @@ SHORT_RATE = 0.3
 TEXT_RATE, LANES_RATE = 0.6, 0.15
 IDIOMS_PERIOD = 47
 TEXT_SPAN = 70
-VECTORS = ("scalar", "avx512", "avx512", "avx2", "sse2")
-"""A CPU that lacks them uses its own."""
+VECTORS = ("scalar", "avx512", "avx512", "avx2", "sse2", "shani")
+"""A CPU that lacks them uses its own, or emulates x86's SHA instructions."""
 HEAD = """\
 import functools
 import hashlib

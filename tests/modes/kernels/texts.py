@@ -14,6 +14,7 @@ import math
 import random
 import string
 import struct
+import zlib
 
 import zlb
 
@@ -65,7 +66,8 @@ def roll(sides):
     return random.randint(1, sides)
 """
 TEXT_PARAMETERS = ", prefix: str = 'ab', salt: bytes = b'\\x00\\xfe'"
-HASHES = ("md5", "md5", "md5", "sha1", "sha256", "sha256", "sha512")
+HASHES = ("md5", "md5", "md5", "sha1", "sha256", "sha256", "sha256", "sha512")
+RARE_HASHES = ("sha224", "sha224", "sha384", "sha3_256", "blake2b")
 LITERALS = (
     "",
     "",
@@ -260,6 +262,7 @@ INTEGERS = {
             "int(b'0' + $u[:2].encode(), 16)",
         ),
         *("int.from_bytes(($y + b'abc')[:3], signed=True)", "struct.unpack('>xHi', ($y + bytes(7))[:7])[1]"),
+        *("zlib.crc32($y)", "binascii.crc32($y, $i)", "zlib.crc32(b'h' * $l + n.to_bytes(8) + KEY, $z)"),
     ),
     "hashes": (
         *("int($h.hexdigest(), 16) % 99991", "int($h.hexdigest()[:9], 16)", "$h.digest()[5]"),
@@ -469,7 +472,14 @@ class Texts:
             "v": ("n", "a", "b", "-n", "a % 100"),
             "z": ("0", "1", "2", "3", "5", "9", "-1", "-2", "-6", "b", "b - 4"),
             "w": ("0", "1", "4", "7", "12", "b * 2", "n % 20"),
-            "l": ("0", "40", *map(str, range(44, 66)), "108", "120"),  # around the ends of a hash's block
+            "l": (
+                "0",
+                "40",
+                *map(str, range(44, 66)),
+                "108",
+                "120",
+                "131",
+            ),  # around the ends of a hash's block
             "p": SPECIFICATIONS,
             "o": COMPARISONS,
         }
@@ -484,12 +494,15 @@ class Texts:
     def _draw_hash(self, depth: int) -> str:
         """Each takes LLVM about half a second."""
         self._hashes_left -= 1
-        name, message = self.rng.choice(HASHES), self.rng.choice(("$y", "b'p' * $l + s.encode()"))
+        name = self.rng.choice(RARE_HASHES if self.rng.random() < 0.2 else HASHES)
+        message = self.rng.choice(("$y", "b'p' * $l + s.encode()"))
         forms = [f"hashlib.{name}({message})"] * 4 + [f"hashlib.new('{name}', {message})"]
         forms += [
             f"hmac.new(KEY, {message}, hashlib.{name})",
             "hmac.new(b'k' * $l + $y, msg=$y, digestmod='md5')",
         ]
+        if name in RARE_HASHES:
+            forms += [f"hashlib.new('ripemd160', {message})", f"hashlib.blake2b({message}, digest_size=16)"]
         return self.pick(depth, *forms)
 
 

@@ -17,7 +17,7 @@ docs/internals/compiler.md follows one kernel through it. From the bottom up:
     code.py          basic blocks and instructions as text; giving up
     plans.py         what a search asks for: widths, text, lanes
     registry.py      which function translates which built-in one
-    routines.py      the rounds of hashes, as functions of their own
+    routines.py      the rounds of hashes, as functions of their own; sha_routines.py uses the SHA instructions
     flow.py          branches and loops, which join the variables' types
     integers.py      Python's integers; division.py divides them, and modular.py serves `pow(a, b, m)`
     floats.py        floats, and the C library's functions for them

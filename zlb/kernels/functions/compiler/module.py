@@ -9,7 +9,8 @@ from zlb.kernels.functions.compiler import division
 from zlb.kernels.functions.compiler.code import Cause, Reason
 from zlb.kernels.functions.compiler.flow import UNROLLING, Flow
 from zlb.kernels.functions.compiler.routines import ATTRIBUTES
-from zlb.kernels.functions.compiler.vectors.instructions import NoLanes, read_function, remove_dead
+from zlb.kernels.functions.compiler.vectors.graph import Graph
+from zlb.kernels.functions.compiler.vectors.instructions import Function, NoLanes, read_function, remove_dead
 from zlb.kernels.functions.compiler.vectors.lanes import Lanes
 from zlb.kernels.functions.compiler.vectors.limbs import split_wide
 from zlb.kernels.functions.compiler.vectors.writer import VectorWriter
@@ -17,6 +18,8 @@ from zlb.kernels.hashes.codegen.cpu_variants import list_supported
 
 TWO_VECTORS_MAX = 2000
 """Instructions. Two vectors hide the latency of short code, but long code would overflow the instruction cache."""
+LANES_MAX = 32
+"""The loop's mask must be narrower than a word, and the lanes must divide `BLOCK`."""
 LANES_SIZE_MAX = 8000
 """LLVM needs several seconds for so many vector instructions."""
 BLOCK = 256
@@ -225,6 +228,14 @@ def wants_lanes(flow: Flow) -> bool:
     return not flow.has_open_loop or bool(flow.routines)
 
 
+def _count_vectors(flow: Flow, function: Function, size: int) -> int:
+    """Each step of MD5 waits for the one before it, and needs few registers. SHA-1 fills them with its schedule."""
+    algorithms = {routine.algorithm for routine in flow.routines}
+    if size + flow.routines_size > TWO_VECTORS_MAX or algorithms == {"sha1"}:
+        return 1
+    return 4 if algorithms == {"md5"} and not Graph(function).loops else 2
+
+
 def _format_vector_test(flow: Flow) -> tuple[int, int, str] | None:
     """Like `_format_scalar_test`."""
     plan = flow.findings.plan
@@ -238,7 +249,7 @@ def _format_vector_test(flow: Flow) -> tuple[int, int, str] | None:
     if size > LANES_SIZE_MAX:
         return None
     vector_words = plan.variant.lanes if plan.variant.cpu else max(one.lanes for one in list_supported())
-    lanes = vector_words * (2 if size + flow.routines_size <= TWO_VECTORS_MAX else 1)
+    lanes = min(LANES_MAX, vector_words * _count_vectors(flow, function, size))
     writer = VectorWriter(lanes, vector_words)
     rewriter = Lanes(function, writer, flow.encode(Reason(Cause.BUDGET, "such long loops", flow.place)))
     rewriter.write()

@@ -6,15 +6,45 @@ inlined afterwards, in the order in which `zlb.kernels.hashes.functions` adds th
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
+from zlb.kernels.functions.compiler import sha_routines
+from zlb.kernels.hashes.functions import blake2b
 from zlb.kernels.hashes.functions.fips180 import SHA1, SHA256, SHA512
+from zlb.kernels.hashes.functions.fips202 import SHA3_256
 from zlb.kernels.hashes.functions.hash_function import HashFunction, compress
 from zlb.kernels.hashes.functions.md5 import MD5
+from zlb.kernels.hashes.functions.ripemd160 import RIPEMD160
 
-FUNCTIONS = {function.name: function for function in (MD5, SHA1, SHA256, SHA512)}
-SIZES = {"md5": 500, "sha1": 1100, "sha256": 2200, "sha512": 2800}
+SHA224_H = (0xC1059ED8, 0x367CD507, 0x3070DD17, 0xF70E5939, 0xFFC00B31, 0x68581511, 0x64F98FA7, 0xBEFA4FA4)
+SHA384_H = (
+    *(0xCBBB9D5DC1059ED8, 0x629A292A367CD507, 0x9159015A3070DD17, 0x152FECD8F70E5939),
+    *(0x67332667FFC00B31, 0x8EB44A8768581511, 0xDB0C2E0D64F98FA7, 0x47B5481DBEFA4FA4),
+)
+SHA224 = replace(SHA256, name="sha224", initial=SHA224_H, output_bytes=28)
+SHA384 = replace(SHA512, name="sha384", initial=SHA384_H, output_bytes=48)
+BLAKE2B_SIZES = (
+    *(blake2b.BLAKE2B_64, blake2b.BLAKE2B_128, blake2b.BLAKE2B_160, blake2b.BLAKE2B_224),
+    *(blake2b.BLAKE2B_256, blake2b.BLAKE2B_384, blake2b.BLAKE2B),
+)
+SIZES = {
+    MD5: 500,
+    SHA1: 1100,
+    SHA224: 2200,
+    SHA256: 2200,
+    SHA384: 2800,
+    SHA512: 2800,
+    RIPEMD160: 1300,
+    SHA3_256: 4500,
+    **dict.fromkeys(BLAKE2B_SIZES, 1400),
+}
 """The approximate number of instructions for a block."""
+SHA_SIZE = 500
+"""The same with the SHA instructions."""
+FUNCTIONS = {function.name: function for function in SIZES}
 INLINED_SIZE_MAX = 7000
 """Further blocks call one function for all inputs, as LLVM needs about half a second for 1,000 instructions."""
 ATTRIBUTES = '"no-builtins" "prefer-vector-width"="512" "min-legal-vector-width"="512"'
@@ -27,6 +57,8 @@ class Routine(NamedTuple):
     inputs: tuple[int | None, ...]
     """The state and then the block, with None for each argument."""
     is_inlined: bool
+    sha: str | None
+    """Whose SHA instructions it uses, as in `CpuVariant`."""
 
     @property
     def function(self) -> HashFunction:
@@ -43,13 +75,19 @@ class Routine(NamedTuple):
         word, result = self._format_word(lanes), self.format_result(lanes)
         inputs = [f"%a{at}" if one is None else one for at, one in enumerate(self.inputs)]
         writer, count = _Writer(self.function, word, lanes), len(self.function.initial)
-        whole = "poison"
-        for at, value in enumerate(compress(writer, self.function, inputs[:count], inputs[count:])):
+        whole, cores = "poison", []
+        if self.sha:
+            state: Sequence[Any] = sha_routines.call_core(writer, name, self.sha, inputs, lanes)
+            cores.append(sha_routines.define_core(name, self.sha, self.inputs, lanes))
+        else:
+            state = compress(writer, self.function, inputs[:count], inputs[count:])
+        for at, value in enumerate(state):
             whole = writer.emit(f"insertvalue {result} {whole}, {word} {writer.spell(value)}, {at}")
         arguments = ", ".join(f"{word} {one}" for one in inputs if isinstance(one, str))
         inlining = "alwaysinline" if self.is_inlined else "noinline"
         head = f"define {result} {name}({arguments}) {inlining} nounwind {ATTRIBUTES} {{"
-        return "\n  ".join([head, *writer.lines, f"ret {result} {whole}"]) + "\n}"
+        body = "\n  ".join([head, *writer.lines, f"ret {result} {whole}"])
+        return "\n".join([body, "}", *cores])
 
     def _format_word(self, lanes: int) -> str:
         word = f"i{self.function.word_bits}"

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Sequence
 from functools import partial
+from itertools import takewhile
 
-from zlb.kernels.functions.compiler import integers
+from zlb.kernels.functions.compiler import integers, sha_routines
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.registry import translates
-from zlb.kernels.functions.compiler.routines import FUNCTIONS, INLINED_SIZE_MAX, SIZES, Routine
+from zlb.kernels.functions.compiler.routines import FUNCTIONS, INLINED_SIZE_MAX, SHA_SIZE, SIZES, Routine
 from zlb.kernels.functions.compiler.text import library, strings, words
-from zlb.kernels.functions.compiler.values import ANY_BYTE, Value, make_int, make_text
+from zlb.kernels.functions.compiler.values import ANY_BYTE, NONE, Value, make_int, make_record, make_text
 from zlb.kernels.hashes.functions.hash_function import HashFunction, compress
+
+CRC_WORDS_MAX = 8
+"""Each varying word of a linear CRC takes 128 instructions."""
 
 
 @translates(library.compute_digest)
@@ -19,24 +24,71 @@ def compute_digest(flow: Flow, algorithm: Value, message: Value, /) -> Value:
     function = FUNCTIONS[strings.read_option(flow, algorithm, "a hash")]
     message = strings.open_text(flow, message, bytes)
     length, size = strings.measure(flow, message), function.block_bytes
-    trailer = 2 * function.word_bytes  # the length in bits, of which only 32 are ever set
-    marked = strings.concatenate(flow, message, make_text(b"\x80"))
-    row = words.fit(strings.read_row(marked), message.text.hi + trailer + size)
-    bits = words.compute(flow, "shl", words.narrow(flow, length), 3)
+    marker, trailer = _describe_padding(function)
+    marked = strings.concatenate(flow, message, make_text(marker))
+    row = words.fit(strings.read_row(marked), marked.text.hi + trailer + size)
+    if function.sponge is not None:
+        at, ending = -1, str(1 << 31)
+    elif function.counts_bytes:
+        at, ending = -1, "0"
+    else:  # the length in bits, of which only 32 are ever set
+        at = -1 if function.byteorder == "big" else -2
+        ending = words.compute(flow, "shl", words.narrow(flow, length), 3)
 
     def absorb(first: int, state: Sequence[str]) -> Value:
         block = [_order(flow, function, word) for word in row[first // 4 : (first + size) // 4]]
-        is_last = integers.compare(flow, "lt", length, make_int(first + size - trailer))
-        at = -1 if function.byteorder == "big" else -2
-        block[at] = words.compute(flow, "or", block[at], words.pick(flow, is_last, bits, 0))
+        is_last = integers.compare(flow, "le", length, make_int(first + size - trailer - len(marker)))
+        block[at] = words.compute(flow, "or", block[at], words.pick(flow, is_last, ending, 0))
         if function.word_bits == 64:
-            block = [_join_halves(flow, *block[at : at + 2]) for at in range(0, len(block), 2)]
+            pairs = zip(block[::2], block[1::2], strict=True)
+            block = [_join_halves(flow, *_order_halves(function, pair)) for pair in pairs]
         state = _compress(flow, function, state, block)
         return flow.choose(
             is_last, partial(_finish, flow, function, state), partial(absorb, first + size, state)
         )
 
-    return absorb(0, list(map(str, function.initial)))
+    return absorb(0, list(map(str, function.note_length(function.initial, length.parts[0]))))
+
+
+@translates(library.count_block_bytes)
+def count_block_bytes(flow: Flow, algorithm: Value, /) -> Value:
+    return make_int(FUNCTIONS[strings.read_option(flow, algorithm, "a hash")].block_bytes)
+
+
+@translates(library.compute_fixed_crc)
+def compute_fixed_crc(flow: Flow, data: Value, start: Value, /) -> Value:
+    """A CRC is linear: each bit that varies flips a constant. So constant bytes cost nothing, wherever they are."""
+    data, first = strings.open_text(flow, data, bytes), strings.read_plain(start)
+    row, size = strings.read_row(data), data.text.hi
+    varying = {at: word for at, word in enumerate(row) if not word.isdigit()}
+    if data.text.lo < size or first is strings.VARYING or len(varying) > CRC_WORDS_MAX:
+        return NONE
+    known = b"".join(int(0 if at in varying else word).to_bytes(4, "little") for at, word in enumerate(row))
+    crc = str(zlib.crc32(known[:size], first & words.ONES))
+    for at, word in varying.items():
+        for bit in range(min(32, 8 * size - 32 * at)):
+            flipped = zlib.crc32((1 << 32 * at + bit).to_bytes(size, "little")) ^ zlib.crc32(bytes(size))
+            mask = flow.emit(f"ashr i32 {words.compute(flow, 'shl', word, 31 - bit)}, 31")
+            crc = words.chain(flow, mask, ("and", flipped), ("xor", crc))
+    return words.widen(flow, crc, 0, words.ONES)
+
+
+@translates(library.split_constant_prefix)
+def split_constant_prefix(flow: Flow, data: Value, /) -> Value:
+    data = strings.open_text(flow, data, bytes)
+    constant = list(takewhile(str.isdigit, strings.read_row(data)))
+    end = make_int(min(4 * len(constant), data.text.lo) // 4 * 4)
+    parts = (strings.take_slice(flow, data, *bounds, NONE) for bounds in ((NONE, end), (end, NONE)))
+    return make_record(list(parts))
+
+
+def _describe_padding(function: HashFunction) -> tuple[bytes, int]:
+    """Return what follows the message, and how many bytes the last block needs after that."""
+    if function.sponge is not None:
+        return bytes([function.sponge]), 0
+    if function.counts_bytes:
+        return b"", 0
+    return b"\x80", 2 * function.word_bytes
 
 
 def _compress(flow: Flow, function: HashFunction, state: Sequence[str], block: Sequence[str]) -> list[str]:
@@ -46,26 +98,41 @@ def _compress(flow: Flow, function: HashFunction, state: Sequence[str], block: S
             map(str, compress(function.plain, function, list(map(int, state)), list(map(int, block))))
         )
     flow.require_text()
-    flow.routines_size += SIZES[function.name]
+    sha = _choose_instructions(flow) if function.name in ("sha224", "sha256") else None
+    flow.routines_size += SHA_SIZE if sha else SIZES[function]
     is_inlined = flow.routines_size <= INLINED_SIZE_MAX
     known = tuple(int(one) if is_inlined and one.isdigit() else None for one in inputs)
-    routine = Routine(function.name, known, is_inlined)
-    name = flow.routines.setdefault(routine, f"@{function.name}.{len(flow.routines)}")
+    routine = Routine(function.name, known, is_inlined, sha)
+    name = flow.routines.setdefault(routine, f"@{function.name.replace('-', '_')}.{len(flow.routines)}")
     word, result = f"i{function.word_bits}", routine.format_result(1)
     arguments = ", ".join(f"{word} {one}" for one, value in zip(inputs, known, strict=True) if value is None)
     whole = flow.emit(f"call {result} {name}({arguments})")
     return [flow.emit(f"extractvalue {result} {whole}, {at}") for at in range(len(state))]
 
 
+def _choose_instructions(flow: Flow) -> str | None:
+    """Ask once for all passes, and only for a kernel with SHA-256, as that may begin a trial."""
+    tables, choose = flow.findings.tables, sha_routines.choose_instructions
+    if choose not in tables:
+        tables[choose] = choose()
+    sha: str | None = tables[choose]
+    return sha
+
+
 def _finish(flow: Flow, function: HashFunction, state: Sequence[str]) -> Value:
     if function.word_bits == 64:
-        state = [half for word in state for half in _split_halves(flow, word)]
+        state = [half for word in state for half in _order_halves(function, _split_halves(flow, word))]
     row = [_order(flow, function, word) for word in state]
     return strings.build(flow, bytes, make_int(function.digest_bytes), row, ANY_BYTE)
 
 
 def _order(flow: Flow, function: HashFunction, word: str) -> str:
     return words.swap(flow, word) if function.byteorder == "big" else word
+
+
+def _order_halves(function: HashFunction, pair: Sequence[str]) -> Sequence[str]:
+    """Convert between the order in memory and the order high, low."""
+    return pair if function.byteorder == "big" else pair[::-1]
 
 
 def _join_halves(flow: Flow, high: str, low: str) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import binascii
 import hashlib
 import hmac
+import zlib
 from typing import Any
 
 from zlb.kernels.functions.compiler.library import MISSING, unsupported
@@ -15,6 +16,7 @@ from zlb.kernels.functions.compiler.registry import translates, translates_metho
 
 CHUNK = 8
 """The bytes of a text that `replace` and `split` take at a time."""
+CRC_TABLE = [zlib.crc32(bytes([byte])) ^ zlib.crc32(b"\0") for byte in range(256)]
 
 
 def list_spaces(text: Any) -> Any:
@@ -47,6 +49,22 @@ def name_hash(choice: Any) -> Any:
 
 def compute_digest(algorithm: Any, message: Any) -> Any:
     """Return the digest of bytes."""
+
+
+def name_blake2b(digest_size: Any) -> Any:
+    """Return the name of BLAKE2b with so many bytes, or give up."""
+
+
+def count_block_bytes(algorithm: Any) -> Any:
+    """Return the size of a hash's block."""
+
+
+def compute_fixed_crc(data: Any, start: Any) -> Any:
+    """Return the CRC-32 of bytes if their length and `start` are constant and few of them vary, and else None."""
+
+
+def split_constant_prefix(data: Any) -> Any:
+    """Return the first bytes as far as their words are constant, and the rest."""
 
 
 def mask_key(key: Any, byte: Any) -> Any:
@@ -296,10 +314,47 @@ def new_sha512(data: Any = b"", /, *, usedforsecurity: Any = True) -> Any:
     return Hash("sha512", data)
 
 
+@translates(hashlib.sha224)
+def new_sha224(data: Any = b"", /, *, usedforsecurity: Any = True) -> Any:
+    return Hash("sha224", data)
+
+
+@translates(hashlib.sha384)
+def new_sha384(data: Any = b"", /, *, usedforsecurity: Any = True) -> Any:
+    return Hash("sha384", data)
+
+
+@translates(hashlib.sha3_256)
+def new_sha3_256(data: Any = b"", /, *, usedforsecurity: Any = True) -> Any:
+    return Hash("sha3_256", data)
+
+
+@translates(hashlib.blake2b)
+def new_blake2b(data: Any = b"", /, *, digest_size: Any = 64, usedforsecurity: Any = True) -> Any:
+    return Hash(name_blake2b(digest_size), data)
+
+
+@translates(binascii.crc32, zlib.crc32)
+def compute_crc(data: Any, start: Any = 0, /) -> Any:
+    if type(start) is not int:
+        unsupported("crc32() with this start")
+    fixed = compute_fixed_crc(data, start)
+    if fixed is not None:
+        return fixed
+    prefix, rest = split_constant_prefix(data)
+    crc = compute_fixed_crc(prefix, start)
+    if crc is None:
+        crc, rest = start, b"" + data
+    crc = ~crc & 0xFFFFFFFF
+    for byte in rest:
+        crc = CRC_TABLE[(crc ^ byte) & 255] ^ crc >> 8
+    return crc ^ 0xFFFFFFFF
+
+
 @translates(hmac.new)
 def new_hmac(key: Any, msg: Any = None, digestmod: Any = "") -> Any:
     algorithm = name_hash(digestmod)
-    size = 128 if algorithm == "sha512" else 64
+    size = count_block_bytes(algorithm)
     secret = compute_digest(algorithm, key) if len(key) > size else key[:size]
     block = secret.ljust(size, b"\0")
     message = mask_key(block, 0x36) + (b"" if msg is None else msg)

@@ -12,10 +12,12 @@ import numpy as np
 
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.registry import translates
+from zlb.kernels.functions.compiler.routines import BLAKE2B_SIZES
 from zlb.kernels.functions.compiler.routines import FUNCTIONS as HASHES
 from zlb.kernels.functions.compiler.text import (
     binary,
     formats,
+    hashing,  # noqa: F401 - it registers its intrinsics
     library,
     replacing,
     scans,
@@ -34,9 +36,21 @@ CLASSES = ("isalnum", "isalpha", "isdigit", "isspace")
 def _name_hash(flow: Flow, choice: Value, /) -> Value:
     given = choice.constant if isinstance(choice.type, Known) else strings.read_plain(choice)
     for name in HASHES:
-        if given is getattr(hashlib, name) or (type(given) is str and given in (name, name.upper())):
+        if hasattr(hashlib, name) and given is getattr(hashlib, name):
+            return make_text(name)
+        if type(given) is str and given in (name, name.upper()):
+            strings.fold(flow, hashlib.new, choice)  # gives up if this build of Python lacks it
             return make_text(name)
     return flow.give_up("this hash")
+
+
+@translates(library.name_blake2b)
+def _name_blake2b(flow: Flow, digest_size: Value, /) -> Value:
+    size = strings.read_plain(digest_size)
+    for function in BLAKE2B_SIZES:
+        if type(size) is int and size == function.digest_bytes:
+            return make_text(function.name)
+    return flow.give_up("this size of BLAKE2b")
 
 
 @translates(library.mask_key)
