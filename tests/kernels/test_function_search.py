@@ -54,8 +54,8 @@ PACKAGE = """
 def read(n):
     try:
         return int(n)
-    except ValueError:
-        return 0
+    finally:
+        pass
 
 def is_odd(n):
     return any(read(one) % 2 for one in [n])

@@ -339,7 +339,7 @@ def test_the_setter_of_a_property_is_compiled_and_sent(tmp_path):
 @pytest.mark.parametrize(
     ("line", "obstacle"),
     [
-        ("GENESIS.nonce = n", "`nonce` of an object that the kernel has not made"),
+        ("GENESIS.nonce = n", "`nonce` in a global, which outlasts the integer"),
         ("Block('').header = n", "`header`, which is a property"),
         ("sorted(str(n))[0] = 'x'", "the sorted letters of a string"),
     ],

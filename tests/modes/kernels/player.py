@@ -59,11 +59,14 @@ def find_fault(search, expected: dict[int, object], start: int, stop: int) -> st
 
 
 def count_python_calls(action: Callable[[], object], name: str = "puzzle") -> tuple[object, int]:
-    """Return the result of `action`, and how often Python has run the kernel of that name meanwhile."""
+    """Return the result of `action`, and how often Python has run the kernel of that name for its result."""
     calls = []
-    sys.setprofile(
-        lambda frame, event, _: event == "call" and frame.f_code.co_name == name and calls.append(1)
-    )
+
+    def note(frame, event, _):
+        if event == "call" and frame.f_code.co_name == name and frame.f_back.f_code.co_name != "_store_for":
+            calls.append(1)
+
+    sys.setprofile(note)
     try:
         return action(), len(calls)
     finally:
@@ -91,7 +94,14 @@ def play(drawn: DrawnKernel) -> dict:
     with TemporaryDirectory() as folder, warnings.catch_warnings(action="ignore"), using(drawn.vectors):
         puzzle = load_puzzle(drawn, Path(folder))
         check = puzzle.checker(drawn.params)
-        expected = {n: try_call(check, n) for span in drawn.spans for n in range(*span)}
+        names = puzzle.function.__globals__
+        reset_state, read_state = (names.get(name, str) for name in ("reset_state", "read_state"))
+        expected, states = {}, {}
+        for span in drawn.spans:
+            reset_state()
+            expected |= {n: try_call(check, n) for n in range(*span)}
+            states[span] = read_state()
+        reset_state()
         raising = sum(isinstance(result, type) for result in expected.values())
         try:
             if drawn.is_swept:
@@ -102,7 +112,13 @@ def play(drawn: DrawnKernel) -> dict:
             return {"fault": f"it was refused: {error!r}", "warnings": [], "left": 0}
 
         def compare() -> str:
-            return next(filter(None, (find_fault(search, expected, *span) for span in drawn.spans)), "")
+            for span, state in states.items():
+                reset_state()
+                if fault := find_fault(search, expected, *span):
+                    return fault
+                if read_state() != state:
+                    return f"after {span}, Python has left {state} and the search {read_state()}"
+            return ""
 
         left = math.inf
         for _ in range(ROUNDS_MAX):

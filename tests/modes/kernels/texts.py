@@ -1,4 +1,4 @@
-"""Draws the body of a kernel with strings, bytes, hashes, objects and seeded `random`."""
+"""Draws the body of a kernel with strings, bytes, hashes, objects, dicts and seeded `random`."""
 
 from random import Random
 from textwrap import indent
@@ -8,8 +8,10 @@ from tests.modes.kernels.values import COMPARISONS
 HEAD = """\
 import binascii
 import collections
+import dataclasses
 import hashlib
 import hmac
+import json
 import math
 import random
 import string
@@ -53,6 +55,44 @@ class Block:
 
 
 GENESIS = Block("genesis", 5)
+
+
+@dataclasses.dataclass
+class Payment:
+    to: str
+    amount: int = 1
+    notes: dict = dataclasses.field(default_factory=dict)
+    fee: float = dataclasses.field(default=0.25, repr=False)
+    size: int = dataclasses.field(init=False)
+
+    def __post_init__(self):
+        self.size = len(self.to)
+
+
+class Sealed:
+    def __init__(self, nonce):
+        self.rows, self.nonce, self.hash = (1.5, None, "it's"), nonce, ""
+
+    def __str__(self):
+        return f"<{self.rows}{self.nonce}>"
+
+    def as_json(self):
+        return json.dumps({key: one for key, one in vars(self).items() if key != "hash"}, sort_keys=True)
+
+
+RECORD = {"time": 0.1 + 0.2, "to": 'a"b\\n', "nonce": 0, "rows": [{}, (1,), {2: True}]}
+STORED, SEALED, PAID = {"nonce": 0, "id": "x"}, Sealed(0), Payment("bob")
+CHAIN = [RECORD, STORED]
+
+
+def reset_state():
+    STORED.clear()
+    STORED.update(nonce=0, id="x")
+    SEALED.nonce, SEALED.hash, PAID.amount = 0, "", 1
+
+
+def read_state():
+    return repr((STORED, vars(SEALED), PAID))
 
 
 def fold(data):
@@ -117,6 +157,20 @@ TOPICS = (
     "objects",
     "random",
     "numbers",
+    "dicts",
+    "stores",
+    "bytearrays",
+)
+JSON_OPTIONS = (
+    *(
+        "",
+        "",
+        "sort_keys=True",
+        "sort_keys=True, separators=(',', ':')",
+        "indent=1",
+        "indent='\\t', sort_keys=1",
+    ),
+    *("ensure_ascii=False, default=str", "default=vars"),
 )
 
 STRINGS = {
@@ -207,6 +261,33 @@ STRINGS = {
         "Block.of($u).header",
         "ORIGIN.label",
     ),
+    "dicts": (
+        *("json.dumps($d, $j)", "json.dumps($d, $j)", "json.dumps($e, $j)", "str($d)", "f'{$v}' + repr($e)"),
+        *("':'.join($d)", "''.join(f'{key}={one!r}' for key, one in $d.items())", "'{nonce}'.format(**$d)"),
+        *(
+            "str(Sealed($i))",
+            "Sealed($i).as_json()",
+            "repr(Payment($u, $i))",
+            "json.dumps([PAID, $i], default=vars)",
+        ),
+    ),
+    "stores": ("str(CHAIN)", "json.dumps(STORED, $j)", "SEALED.as_json()", "str(PAID)"),
+    "bytearrays": ("bytearray($y).hex()",),
+}
+DICTS = {
+    "": ("{'nonce': $i, 'data': $e}", "{**RECORD, 'nonce': $i}", "dict(nonce=$i, rows=[])"),
+    "dicts": (
+        *("dict($d, more=$e)", "($d | {'nonce': $e})", "{'a': $e, **$d}", "$d.copy()", "Sealed($i).__dict__"),
+        *(
+            "{key: one for key, one in $d.items() if key != 'data'}",
+            "{'nonce': [$e, {'b': $i}], 'pair': ($i,)}",
+        ),
+        "dict(dataclasses.asdict(Payment(amount=$i, to='c', notes=$d)), nonce=0)",
+    ),
+}
+ELEMENTS = {
+    "": ("$i", "$u[:9]", "$c", "($i if $c else None)"),
+    "dicts": ("$d", "[$i, 7][: n % 3]", "($i, 'x')", "RECORD['rows']", "$d.get('data', 5)", "$d['nonce']"),
 }
 BYTES = {
     "": ("$u.encode()", "($y + $y)", "(b'h' * $l + $y)", "f'caf\\xe9 {$v} \\u20ac'.encode('utf-8')"),
@@ -236,6 +317,10 @@ BYTES = {
     ),
     "hashes": ("$h.digest()", "$h.copy().digest()[:$z]", "hmac.digest(KEY, $y, 'md5')"),
     "tables": ("PARTS[$i % 3]", "PAIRS[$i % 3] + b'.'", "KEY[$i % 9 :]"),
+    "bytearrays": (
+        *("bytes(bytearray($y)[$z:] + $y)", "($y + bytearray($w))", "bytes(bytearray([n % 256, 7]).copy())"),
+        *("bytes(bytearray($u, 'utf-8')[::-1])", "bytes(bytearray.fromhex($y.hex()))"),
+    ),
 }
 INTEGERS = {
     "": ("len($u)", "($i + $i)", "($i % 1000 - $i % 999)", "($i // 7)", "(-$i)", "($i * 3 & 0xFFFFFFFFFF)"),
@@ -280,6 +365,8 @@ INTEGERS = {
         "KEY[$i % 20]",
         "ORIGIN.x",
     ),
+    "dicts": ("len($d)", "Payment($u).size", "Payment(**{'to': 'x', 'amount': $i}).amount"),
+    "bytearrays": ("sum(bytearray($y))", "bytearray($y + b'.')[-1]", "int.from_bytes(bytearray($y[:5]))"),
     "numbers": (
         *(
             "pow(3, n, $i % 2**62 + 2)",
@@ -312,6 +399,8 @@ CONDITIONS = {
         ),
     ),
     "tables": ("($u[:4] in KNOWN)", "($u[:1] in WORDS)", "($u in ('1', 7, '0e'))", "($y[:1] in PARTS)"),
+    "dicts": ("('data' in $d)", "bool($d)", "any(key == 'time' for key in $d.keys())"),
+    "bytearrays": ("(bytearray($y) $o $y)", "bool(bytearray($y))", "($y == bytearray($y))"),
 }
 STATEMENTS = {
     "": """
@@ -402,6 +491,106 @@ s = block.header
 blocks = [Block(str(k), n) for k in range(n % 3 + 1)]
 t = blocks[n % 2 - 1].header
 """,
+    "dicts": """
+row = $d
+alias, copy = row, dict(row)
+alias["nonce"] = $e
+if $c:
+    row["nonce"] = None
+copy.update({"z": $i}, nonce=copy.pop("nonce"))
+del copy["z"]
+t = json.dumps([row, copy], $j)
+
+row = {"nonce": 0, "text": ""}
+for step in range(n % 4):
+    row["nonce"] += step * $i % 99
+    row |= {"text": row["text"] + str(step)}
+    row = {**row}
+t = str(row)
+
+row = {"nonce": n}
+if $c:
+    row["late"] = $i
+b = row.get("late", -1) + ("late" in row) + row.pop("late", 2)
+
+row = {"a": $i, "b": 2}
+for name, one in row.items():
+    row["b"] = one + n % 5
+    b += row[name]
+
+try:
+    b = int($u[:2]) // (n % 5)
+except ValueError:
+    b = -1
+except ZeroDivisionError:
+    return 77
+else:
+    a += 1
+
+paid, other = Payment($u[:5]), Payment("x", $i)
+paid.notes["n"] = vars(other)["amount"] = $i
+t = json.dumps(dataclasses.asdict(paid), $j) + str(other)
+""",
+    "stores": """
+STORED["nonce"] = $i
+t = json.dumps(STORED, $j)
+
+CHAIN[-1].update(nonce=n, late=$u[:3])
+t = str(CHAIN[1:] if $c else CHAIN)
+
+SEALED.nonce = $i
+SEALED.hash = str(fold(SEALED.as_json().encode()))
+t = SEALED.hash
+
+SEALED.nonce = n
+row = SEALED.__dict__.copy()
+row.pop("hash")
+t = str(row)
+if $c:
+    SEALED.hash = t[-9:]
+
+PAID.amount = $i
+t = str(PAID)
+
+if $c:
+    STORED["nonce"] = n % 1000
+t = json.dumps(STORED)
+
+t = json.dumps(vars(SEALED))
+SEALED.nonce = n % 1000
+b = SEALED.nonce
+
+if n % 7 == 3:
+    SEALED.nonce = n
+    b = SEALED.nonce
+
+STORED["id"] = n
+
+PAID.amount += 1
+""",
+    "bytearrays": """
+data = bytearray($y + b"abcd")
+alias, copy = data, data[:]
+alias[n % 4] = n % 256
+data[-1] ^= 1
+data[$z:$z] = $y[:5]
+copy += $y[:3]
+x = bytes(data + copy)
+
+data = bytearray()
+for step in range(n % 6):
+    data.append(step * a % 256)
+    data.extend($y[:2])
+data.extend(one ^ 1 for one in data[:3])
+x = b"" + data
+
+data = bytearray($y[:6] + b"\\1")
+for at, one in enumerate(data):
+    data[-1] = (one + data[-1]) % 256
+    if at == n % 9:
+        data += b"+"
+x = hashlib.md5(data).digest()[:5]
+""",
     "random": """
 random.seed($i)
 a = roll(6) + random.randrange(5, 99, 7) * 9 + random.getrandbits(n % 70 + 1) % 999 + int(random.uniform(-2, 9) * 1e6)
@@ -466,6 +655,10 @@ class Texts:
                 )
             case "c":
                 return self._draw(CONDITIONS, depth, "n % 2 == 0", "a % 3 > 0")
+            case "d":
+                return self._draw(DICTS, depth, "RECORD", "{'nonce': n}", "{'nonce': a, 'data': s}")
+            case "e":
+                return self._draw(ELEMENTS, depth, "n", "s", "None", "2.5")
             case "h":
                 return self._draw_hash(depth)
         choices = {
@@ -482,6 +675,7 @@ class Texts:
             ),  # around the ends of a hash's block
             "p": SPECIFICATIONS,
             "o": COMPARISONS,
+            "j": JSON_OPTIONS,
         }
         return rng.choice(choices[sort])
 

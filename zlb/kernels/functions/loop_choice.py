@@ -42,6 +42,7 @@ from zlb.kernels.functions.compiler.code import Cause, Place, Reason
 from zlb.kernels.functions.compiler.integers import WIDTH_MAX
 from zlb.kernels.functions.compiler.plans import Plan
 from zlb.kernels.functions.compiler.program import Program, Translator
+from zlb.kernels.functions.compiler.stores import Stores
 from zlb.kernels.functions.compiler.values import Int, Site, Unsettled, Untranslatable
 from zlb.kernels.functions.loops import Loop, PythonLoop
 from zlb.kernels.functions.native_loop import NativeLoop
@@ -111,7 +112,7 @@ class LoopChoice:
         self._growing_sites: set[Site] = set()
         """Those of them at which a text grows."""
         self._widenings = 0
-        self._counts_digits = False
+        self._counts_digits = self._has_try = False
         self._may_try_numba = True
         self._text_obstacle: Reason | None = None
         """What has kept the code with text from being compiled."""
@@ -127,7 +128,7 @@ class LoopChoice:
         self._may_end_in_python = kernel.place in _unpaid_places
         self.loop: Loop = PythonLoop(Reason(Cause.UNSUPPORTED, "this function", self._translator.place))
         self._raced_loop: Loop = self.loop
-        self._race = Race()
+        self._race = Race(may_interrupt=False)
         """That of `_raced_loop`. New code begins a new one."""
         self._winner = PythonLoop(
             Reason(Cause.UNUSUAL, "this function to faster code", self._translator.place)
@@ -135,6 +136,10 @@ class LoopChoice:
         """Stands for Python while that is faster than `loop`."""
         self._start_compiler(self._choose_first)
         self._compiler.join(PREPARING_S)
+
+    @property
+    def stores(self) -> Stores:
+        return self._translator.stores
 
     def _start_compiler(self, step: Callable[[], None]) -> None:
         self._compiler_began_s = monotonic()
@@ -157,7 +162,8 @@ class LoopChoice:
         with self._lock:
             loop = self.loop
             if loop is not self._raced_loop:
-                self._raced_loop, self._race = loop, Race()
+                may_interrupt = isinstance(loop, NativeLoop | TextLoops) and not self._has_try
+                self._raced_loop, self._race = loop, Race(may_interrupt)
             race = self._race
             if not race.is_python_faster or self._compiler.is_alive():
                 return loop, race
@@ -303,6 +309,7 @@ class LoopChoice:
         except Exception as error:  # noqa: BLE001 - see `_explain`
             return self._explain(error)
         self._used_widths |= program.flow.findings.used_widths
+        self._has_try |= program.flow.has_try
         reasons = list(program.flow.reasons)
         self._growing_sites.update(*(one.origins for one in reasons if one.cause is Cause.LENGTH))
         needs_text = [reason for reason in reasons if reason.cause is Cause.TEXT]

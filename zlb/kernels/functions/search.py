@@ -1,4 +1,9 @@
-"""Searches with a user's function: compiled code tests the integers, and Python computes those that it leaves."""
+"""Searches with a user's function: compiled code tests the integers, and Python computes those that it leaves.
+
+Compiled code skips a private store, such as `block.nonce = n`, but the user may read that field afterwards. In a job,
+it then has the value for the latest hit that was confirmed, as with worker processes: the search undoes its own stores,
+which other threads might make after that confirmation. A search that is called directly leaves what a plain loop would.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +44,7 @@ class FunctionSearch:
     """Searches for the hits of one function with given parameters; implements `Search`."""
 
     def __init__(self, kernel: UserFunction, values: tuple[Any, ...], is_prompt: bool = False) -> None:
-        self._kernel = kernel
+        self._kernel, self._is_prompt = kernel, is_prompt
         self._named: set[int] = set()
         """See `Position`."""
         self._compute = _bind(kernel.function, values)
@@ -83,7 +88,8 @@ class FunctionSearch:
             integers = position.follow_python(batch.integers)
             compiled_ns = perf_counter_ns() - began_ns
             reason = batch.first_reason
-            with python_turn if reason else nullcontext():
+            undoing = self._choice.stores.undoing() if reason and self._is_prompt else nullcontext()
+            with python_turn if reason else nullcontext(), undoing:
                 began_ns, began_cpu_ns = perf_counter_ns(), thread_time_ns()
                 if reason:
                     start = self._finish_batch(batch, integers, flag, hits, hits_max)
@@ -93,6 +99,8 @@ class FunctionSearch:
                 finishing_cpu_ns = thread_time_ns() - began_cpu_ns
             if start == batch.stopped_at and len(hits) < hits_max:
                 race.report(first, batch, finishing_cpu_ns, repeat)
+            if self._choice.stores.private and not self._is_prompt and start > first:
+                self._store_for(start - 1, batch)
             position.clear()
             self._choice.account(loop, reason, compiled_ns, finishing_ns)
             records_max = max(
@@ -134,11 +142,19 @@ class FunctionSearch:
     def _repeat(self, flag: memoryview, position: Position, integers: list[int]) -> bool:
         """See `race.Repeat`."""
         compute = self._compute
-        for n in position.follow_python(integers):
-            if flag[0]:
-                return False
-            compute(n)
+        with self._choice.stores.undoing():
+            for n in position.follow_python(integers):
+                if flag[0]:
+                    return False
+                compute(n)
         return True
+
+    def _store_for(self, n: int, batch: Batch) -> None:
+        """Perform the private stores of an integer, unless Python has computed it anyway."""
+        result = dict(zip(batch.integers, batch.results, strict=False)).get(n, 0)
+        if batch.compiled_ns is not None and result >= 0:
+            with python_turn:
+                self._compute(n)
 
     def _look_up(self, known: dict[int, int], n: int) -> Any:
         return known.get(n) or self._compute(n)

@@ -24,7 +24,9 @@ docs/internals/compiler.md follows one kernel through it. From the bottom up:
     constants.py     the user's globals as values and tables
     memory.py        the lists and arrays that a kernel makes
     sequences.py     tuples, ranges, lists and arrays
-    objects.py       attributes, methods, and the objects that a kernel makes
+    fields.py        the fields of objects and dicts; stores.py says which of a global's may be variables
+    objects.py       attributes and methods; data_classes.py has the generated ones
+    dicts.py         dicts with constant keys
     text/            strings, bytes and hashes
     twister.py       seeded `random`
     library.py       built-in functions that are written in Python, and translated like the user's

@@ -6,15 +6,14 @@ import ast
 import inspect
 import random
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import is_dataclass
 from functools import cache, partial
 from inspect import Parameter
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, NamedTuple
 
-from zlb.kernels.functions.compiler import intrinsics, objects, twister
+from zlb.kernels.functions.compiler import data_classes, fields, intrinsics, objects, twister
 from zlb.kernels.functions.compiler.constants import lift
-from zlb.kernels.functions.compiler.expressions import NO_KEYWORDS
+from zlb.kernels.functions.compiler.fields import NO_KEYWORDS
 from zlb.kernels.functions.compiler.flow import HEAP, Flow
 from zlb.kernels.functions.compiler.scopes import Scope, is_written_here, list_own_nodes, list_variables
 from zlb.kernels.functions.compiler.statements import Statements
@@ -124,14 +123,14 @@ class Calls:
         self, text: str, kind: type, arguments: Sequence[Value], keywords: dict[str, Value]
     ) -> Value:
         flow, initialise = self._flow, inspect.getattr_static(kind, "__init__")
-        instance = objects.create(flow, kind)
+        instance = fields.create(flow, kind)
         if initialise is object.__init__ and not arguments and not keywords:
             return instance
         if type(initialise) is not FunctionType:
             flow.give_up(text)
-        if is_dataclass(kind) and self._bodies.find(initialise) is None:
-            flow.give_up(f"{text}, which makes a dataclass")
-        if self._call_function(text, initialise, [instance, *arguments], keywords) != NONE:
+        if data_classes.find_generated(kind, "__init__"):
+            data_classes.initialise(flow, instance, arguments, keywords)
+        elif self._call_function(text, initialise, [instance, *arguments], keywords) != NONE:
             flow.give_up(f"{text}, whose `__init__` returns something")
         return instance
 
@@ -146,7 +145,7 @@ class Calls:
             if generator == UNBOUND:
                 if method is not twister.Random.seed:
                     flow.give_up(f"{text} before a seed")
-                generator = flow.variables[variable] = objects.create(flow, twister.Random)
+                generator = flow.variables[variable] = fields.create(flow, twister.Random)
             return self._call_function(text, method, [generator, *arguments], keywords)
 
         return flow.dispatch(call_method, flow.variables.get(variable, UNBOUND))

@@ -17,6 +17,7 @@ from zlb.kernels.functions.compiler.values import (
     WORD_MAX,
     Array,
     Float,
+    Instance,
     Int,
     Known,
     Text,
@@ -57,6 +58,8 @@ def lift(flow: Flow, constant: Any) -> Value:
     kind = type(constant)
     if kind in FLOAT_KINDS:
         return make_float(constant, kind)
+    if kind is dict and any(field.owner.object is constant for field in flow.findings.stores.private):
+        return Value(Instance(dict, (Known(constant),)), ("0",))  # see `fields.py`
     if kind not in INTEGER_KINDS:
         return Value(Known(constant))
     if int(constant).bit_length() > 2 * WIDTH_MAX:

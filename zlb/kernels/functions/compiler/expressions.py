@@ -9,6 +9,8 @@ from functools import partial
 from typing import Any
 
 from zlb.kernels.functions.compiler import (
+    dicts,
+    fields,
     integers,
     intrinsics,
     memory,
@@ -17,7 +19,7 @@ from zlb.kernels.functions.compiler import (
     operators,
     sequences,
 )
-from zlb.kernels.functions.compiler.code import PathEnded
+from zlb.kernels.functions.compiler.code import Cause, PathEnded
 from zlb.kernels.functions.compiler.constants import lift
 from zlb.kernels.functions.compiler.scopes import Scope
 from zlb.kernels.functions.compiler.text import formats
@@ -60,8 +62,6 @@ COMPARISONS: dict[type, str] = {
     ast.NotEq: "ne",
 }
 QUOTED_MAX = 40
-NO_KEYWORDS = Value(Known({}))
-"""The only value of a parameter `**keywords`. A decorator's wrapper passes it on."""
 Call = Callable[[str, Sequence[Value], dict[str, Value], Value], Value]
 """Translates a call, given the text of its function, its arguments, its keywords and the function."""
 
@@ -76,7 +76,7 @@ class Expressions:
         value = self.evaluate_iterable(node)
         if isinstance(value.type, Generator) and not self.scope.is_library:
             self.flow.give_up("a generator that is not consumed where it is made")
-        return value
+        return fields.require_current(self.flow, value)
 
     def evaluate_iterable(self, node: ast.expr) -> Value:
         """Unlike `evaluate`, this may return a generator, which the caller must consume at once."""
@@ -117,6 +117,10 @@ class Expressions:
                 return self.flow.dispatch(lambda one: sequences.take_slice(self.flow, one, *bounds), whole)
             case ast.JoinedStr() | ast.FormattedValue():
                 return self._format(node)
+            case ast.Dict():
+                return self._make_dict(node)
+            case ast.DictComp():
+                return self._collect_dict(node)
             case ast.Set() | ast.SetComp():
                 members = self._evaluate_items(node)
                 self.scope.enter(node)
@@ -166,6 +170,10 @@ class Expressions:
                     self.flow.give_up(quote(target))
                 for one, item in zip(targets, split_record(self.flow.dispatch(unpack, value)), strict=True):
                     self.assign(one, item)
+            case ast.Subscript(owner, ast.Slice(lower, upper, None)):
+                operands = self._each(owner, lower, upper)
+                self.scope.enter(target)
+                self.flow.inline(text_library.assign_slice, *operands, value)
             case ast.Subscript(owner, key):
                 self.store_item(target, self.evaluate(owner), self.evaluate(key), value)
             case ast.Attribute(owner, name):
@@ -211,6 +219,36 @@ class Expressions:
             value = self.flow.dispatch(partial(formats.convert, chr(node.conversion), self.flow), value)
         return self.apply(node, formats.format_value, value, specification)
 
+    def _make_dict(self, node: ast.Dict) -> Value:
+        """It is made last, as `{**old}` in a loop reads the former dict of its site."""
+        given: fields.Fields = {}
+        for key, item in zip(node.keys, node.values, strict=True):
+            if key is None:
+                given |= fields.read_all(self.flow, self.evaluate(item))
+            else:
+                name = dicts.read_key(self.flow, self.evaluate(key))
+                given[name] = self._evaluate_field(item)
+        self.scope.enter(node)
+        return dicts.make(self.flow, given)
+
+    def _evaluate_field(self, node: ast.expr) -> Value:
+        """A list within a dict keeps its length and its constants. Any change of it gives up."""
+        if isinstance(node, ast.List):
+            return make_record(self._spread(node.elts, self._evaluate_field), list)
+        return self.evaluate(node)
+
+    def _collect_dict(self, node: ast.DictComp) -> Value:
+        generator = self._make_generator(node)
+        self.scope.enter(node)
+        made = dicts.make(self.flow, {})
+
+        def add(pair: Value) -> None:
+            key, value = split_record(pair)
+            fields.write(self.flow, made, dicts.read_key(self.flow, key), value)
+
+        generator.expect(Generator).produce(add)
+        return made
+
     def _evaluate_items(self, node: ast.expr) -> Value:
         """Evaluate a display or a comprehension that is consumed at once, and so needs no memory."""
         if isinstance(node, ast.ListComp | ast.SetComp):
@@ -225,7 +263,7 @@ class Expressions:
         values = []
         for node in nodes:
             if not isinstance(node, ast.Starred):
-                values.append(evaluate(node))
+                values.append(fields.require_current(self.flow, evaluate(node)))
                 continue
             whole = self.evaluate(node.value)
             if not isinstance(whole.type, Record) or whole.type.kind is range:
@@ -294,17 +332,19 @@ class Expressions:
             arguments = [*leading, self._evaluate_items(node.args[0])]
         else:
             arguments = [*leading, *self._spread(node.args, self.evaluate_iterable)]
-        keywords = {}
+        keywords: fields.Fields = {}
         for keyword in node.keywords:
             value = self.evaluate(keyword.value)
-            if keyword.arg is not None:
-                keywords[keyword.arg] = value
-            elif value != NO_KEYWORDS:
-                self.flow.give_up(quote(node))
+            if value == fields.NO_KEYWORDS and keyword.arg is None:
+                continue
+            more = fields.read_all(self.flow, value) if keyword.arg is None else {keyword.arg: value}
+            if more.keys() & keywords.keys():
+                self.flow.give_up("a repeated keyword", Cause.UNUSUAL)
+            keywords |= {name: fields.require_current(self.flow, one) for name, one in more.items()}
         self.scope.enter(node)
         return self.flow.dispatch(partial(self._call, quote(node.func), arguments, keywords), function)
 
-    def _make_generator(self, node: ast.GeneratorExp | ast.ListComp | ast.SetComp) -> Value:
+    def _make_generator(self, node: ast.GeneratorExp | ast.ListComp | ast.SetComp | ast.DictComp) -> Value:
         first = self.evaluate_iterable(node.generators[0].iter)
         targets = [one for clause in node.generators for one in ast.walk(clause.target)]
         names = frozenset(
@@ -332,11 +372,16 @@ class Expressions:
                 if at + 1 < len(node.generators):
                     self._run_clause(node, at + 1, self.evaluate_iterable(node.generators[at + 1].iter))
                 elif self.scope.consume is not None:
-                    self.scope.consume(require_data(self.evaluate(node.elt)))
+                    self.scope.consume(require_data(self._evaluate_element(node)))
             self.flow.arrive(skipped)
 
         self.scope.enter(clause.target)
         self.flow.dispatch(partial(sequences.iterate, self.flow, run_body), iterable)
+
+    def _evaluate_element(self, node: Any) -> Value:
+        if isinstance(node, ast.DictComp):
+            return make_record(self._each(node.key, node.value))
+        return self.evaluate(node.elt)
 
     def _collect(self, generator: Value) -> Value:
         items = memory.make_list(self.flow, [])

@@ -13,9 +13,10 @@ from dataclasses import dataclass, field, replace
 from functools import partial, reduce
 from typing import Any, NamedTuple, NoReturn
 
-from zlb.kernels.functions.compiler.code import FALSE, TRUE, Block, Cause, Code, PathEnded, Place
+from zlb.kernels.functions.compiler.code import FALSE, TRUE, Block, Cause, Code, PathEnded, Place, Reason
 from zlb.kernels.functions.compiler.plans import Plan
 from zlb.kernels.functions.compiler.routines import Routine
+from zlb.kernels.functions.compiler.stores import Field, Stores
 from zlb.kernels.functions.compiler.values import (
     NONE,
     UNBOUND,
@@ -60,6 +61,7 @@ class Findings:
     """What the passes of one translation have learnt so far."""
 
     plan: Plan
+    stores: Stores
     carried: dict[Site, dict[Variable, Type]] = field(default_factory=dict)
     """For each loop, the types of the variables that it changes."""
     lengths: dict[tuple[Site, Hashable, type], int] = field(default_factory=dict)
@@ -116,6 +118,26 @@ class Flow(Code):
         """The latest type that each line of the user's gives to a variable."""
         self.addresses: list[Any] = []
         """The arrays and C functions whose addresses the code gets, so that it does not depend on their contents."""
+        self.read_fields: set[Field] = set()
+        self.skipped_fields: set[Field] = set()
+        """The private fields that some path reads, and those that some path has not stored at its end."""
+        self.has_try = self.is_in_try = False
+
+    def encode(self, reason: Reason) -> int:
+        """Python goes on after a caught exception or an unsupported construct, in code that the compiler never sees."""
+        if self.is_in_try and reason.cause is Cause.UNUSUAL:
+            reason = reason._replace(cause=Cause.UNSUPPORTED)
+        if reason.cause is Cause.UNSUPPORTED:
+            self.note_skipped_fields()
+        return super().encode(reason)
+
+    def has_stored(self, field: Field) -> bool:
+        """Return whether each path to this point has stored a private field."""
+        value = self.variables.get(locate_field((field.owner,), field.name), UNBOUND)
+        return UNBOUND.type not in list_options(value.type)
+
+    def note_skipped_fields(self) -> None:
+        self.skipped_fields.update(one for one in self.findings.stores.private if not self.has_stored(one))
 
     def require_text(self) -> None:
         if not self.findings.plan.has_text:
@@ -387,6 +409,11 @@ class Flow(Code):
                 items = (self._limit_length((key, option.family, place), *types) for place, types in columns)
                 options[at] = replace(option, items=tuple(items))
         return options[0] if len(options) == 1 else Union(tuple(options))
+
+
+def locate_field(site: Site, name: Hashable) -> Variable:
+    """The site is that which made the field's owner. That of a global dict holds only the dict."""
+    return HEAP, (site, name)
 
 
 def _count_records(of: Type) -> int:

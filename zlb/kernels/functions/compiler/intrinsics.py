@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 
 from zlb.kernels.functions.compiler import (
+    fields,
     floats,
     integers,
     library,
@@ -147,6 +148,8 @@ def _test(flow: Flow, value: Value = ZERO, /) -> Value:
 def _measure(flow: Flow, value: Value, /) -> Value:
     if isinstance(value.type, Known) and value.type.kind in (str, *KEYED_KINDS):
         return make_int(len(value.constant))
+    if value.type.kind is dict:
+        return make_int(len(fields.read_all(flow, value)))
     if isinstance(value.type, SmallSet):
         return letters.measure_set(flow, value)
     if value.type.kind is str and (folded := strings.fold(flow, len, value)):

@@ -460,7 +460,6 @@ def look_up(mapping: Any, key: Any) -> Any:
     return list_values(mapping)[at]
 
 
-@translates_method("get", dict)
 def look_up_or(mapping: Any, key: Any, default: Any = None, /) -> Any:
     at = find_key(list_keys(mapping), key)
     return default if at < 0 else list_values(mapping)[at]
@@ -630,3 +629,26 @@ def make_array(items: Any, /, dtype: Any = None) -> Any:
 @translates_method("copy", np.ndarray)
 def copy_array(array: Any, /) -> Any:
     return make_array(array)
+
+
+# For intrinsics, which reach the translation of a call only through a function
+
+
+def call(function: Any, *arguments: Any) -> Any:
+    return function(*arguments)
+
+
+def represent(value: Any) -> Any:
+    return repr(value)
+
+
+def finish_dataclass(instance: Any) -> None:
+    instance.__post_init__()
+
+
+def spell_item(style: Any, item: Any) -> Any:
+    """Return the text of a list's item in a `containers.Style`."""
+
+
+def spell_items(style: Any, items: Any, separator: Any) -> Any:
+    return separator.join(spell_item(style, item) for item in items) if items else None

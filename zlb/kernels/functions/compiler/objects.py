@@ -1,28 +1,25 @@
-"""Attributes and methods: of the user's objects, which a kernel only reads, and of the objects that it makes.
-
-An object that compiled code makes needs no memory. Its attributes are variables that are named by the site that made
-it, so every alias sees a change, and branches and loops treat them like other variables. If a site makes a second
-object, the first one loses its attributes. So each object has a serial number, and using a former one gives up.
-"""
+"""Attributes and methods, of the user's objects and of those that a kernel makes. `fields.py` keeps their values."""
 
 from __future__ import annotations
 
 import inspect
 from collections import namedtuple
 from functools import partial
-from types import FunctionType, MemberDescriptorType, ModuleType, SimpleNamespace
+from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
+from zlb.kernels.functions.compiler import fields
 from zlb.kernels.functions.compiler.code import Cause
 from zlb.kernels.functions.compiler.constants import lift
-from zlb.kernels.functions.compiler.flow import HEAP, SERIAL, Flow
+from zlb.kernels.functions.compiler.flow import Flow
+from zlb.kernels.functions.compiler.registry import translates
+from zlb.kernels.functions.compiler.stores import Field
 from zlb.kernels.functions.compiler.values import (
     NONE,
     UNBOUND,
     Instance,
     Known,
     Value,
-    require_data,
 )
 from zlb.kernels.functions.references import is_library
 
@@ -59,33 +56,38 @@ def is_stand_in(kind: type) -> bool:
     return kind.__module__.startswith(f"{__package__}.")
 
 
-def create(flow: Flow, kind: type) -> Value:
-    """Return a new object without attributes."""
-    instance, last = Instance(kind, flow.site), flow.variables[SERIAL]
-    for key in list(flow.variables):
-        if key[0] == HEAP and isinstance(key[1], tuple) and key[1][0] == instance:
-            flow.variables[key] = UNBOUND
-    serial = Value(last.type, (flow.emit(f"add i64 {last.parts[0]}, 1"),))
-    flow.variables[SERIAL] = flow.variables[HEAP, (instance, None)] = serial
-    return Value(instance, serial.parts)
-
-
 def store(flow: Flow, name: str, owner: Value, value: Value) -> Value:
     kind = owner.type.kind
     what = f"a change of the attribute `{name}`"
-    if isinstance(owner.type, Known):
-        flow.give_up(f"{what} of an object that the kernel has not made")
-    if not isinstance(owner.type, Instance) or (is_stand_in(kind) and not flow.is_in_library):
+    if not _has_own_dict(flow, kind):
         flow.give_up(f"{what} of a {kind.__name__}")
-    shared = _find_in_class(kind, name)
+    shared = find_in_class(kind, name)
     if type(shared) is property and type(shared.fset) is FunctionType:
         flow.inline(shared.fset, owner, value)
         return NONE
     if inspect.isdatadescriptor(shared):
         flow.give_up(f"{what}, which is a {type(shared).__name__}")
-    _require_latest(flow, owner)
-    flow.variables[HEAP, (owner.type, name)] = require_data(value)
-    return NONE
+    return fields.write(flow, view_attributes(flow, owner), name, value)
+
+
+@translates(vars)
+def view_attributes(flow: Flow, owner: Value, /) -> Value:
+    """Return an object's `__dict__`."""
+    kind = owner.type.kind
+    if not _has_own_dict(flow, kind):
+        flow.give_up(f"the attributes of a {kind.__name__}")
+    if isinstance(owner.type, Instance):
+        return Value(Instance(dict, owner.type.site), owner.parts)
+    if type(vars(owner.constant)) is not dict:
+        flow.give_up(f"the attributes of this {kind.__name__}")
+    return lift(flow, vars(owner.constant))
+
+
+def _has_own_dict(flow: Flow, kind: type) -> bool:
+    if is_stand_in(kind):
+        return flow.is_in_library
+    is_usual = type(find_in_class(kind, "__dict__")) is GetSetDescriptorType
+    return kind is SimpleNamespace or (is_plain(kind) and is_usual)
 
 
 def look_up(flow: Flow, name: str, owner: Value) -> Member:
@@ -104,17 +106,23 @@ def look_up(flow: Flow, name: str, owner: Value) -> Member:
     ):
         return Member(lift(flow, vars(owner.constant)[name]))
     is_hidden = is_stand_in(kind) and name.startswith("_") and not flow.is_in_library
-    is_hooked = _find_in_class(kind, "__getattribute__") not in PLAIN_LOOKUPS
+    is_hooked = find_in_class(kind, "__getattribute__") not in PLAIN_LOOKUPS
     if not isinstance(owner.type, Known | Instance) or is_hooked or is_hidden:
         flow.give_up(what)
-    shared = _find_in_class(kind, name)
+    if name == "__dict__":
+        return Member(view_attributes(flow, owner))
+    if kind in (dict, bytearray):
+        flow.give_up(what)
+    shared = find_in_class(kind, name)
     if inspect.isdatadescriptor(shared):
         return Member(_read_descriptor(flow, shared, owner, what))
     if isinstance(owner.type, Instance):
         return _look_up_made(flow, name, owner, what)
     if isinstance(owner.constant, type):
-        return _bind(flow, _find_in_class(owner.constant, name), (), owner, what)
+        return _bind(flow, find_in_class(owner.constant, name), (), owner, what)
     own = object.__getattribute__(owner.constant, "__dict__") if kind.__dictoffset__ else {}
+    if Field(Known(own), name) in flow.findings.stores.private:
+        return Member(fields.read(flow, lift(flow, own), name))
     if name in own:
         return Member(lift(flow, own[name]))
     return _bind(flow, shared, (owner,), Value(Known(kind)), what)
@@ -122,9 +130,8 @@ def look_up(flow: Flow, name: str, owner: Value) -> Member:
 
 def _look_up_made(flow: Flow, name: str, owner: Value, what: str) -> Member:
     kind = owner.type.kind
-    own = flow.variables.get((HEAP, (owner.type, name)), UNBOUND)
-    _require_latest(flow, owner)
-    inherit = partial(_bind, flow, _find_in_class(kind, name), (owner,), Value(Known(kind)), what)
+    own = fields.read(flow, owner, name)
+    inherit = partial(_bind, flow, find_in_class(kind, name), (owner,), Value(Known(kind)), what)
     if own == UNBOUND:
         return inherit()
 
@@ -157,17 +164,5 @@ def _read_descriptor(flow: Flow, descriptor: Any, owner: Value, what: str) -> Va
         flow.give_up(what, Cause.UNUSUAL)
 
 
-def _require_latest(flow: Flow, owner: Value) -> None:
-    def compare(serial: Value) -> Value:
-        if serial.parts != owner.parts:
-            is_former = (
-                "true" if serial == UNBOUND else flow.emit(f"icmp ne i64 {serial.parts[0]}, {owner.parts[0]}")
-            )
-            flow.give_up_if(is_former, "several objects that one line has made", Cause.UNSUPPORTED)
-        return NONE
-
-    flow.dispatch(compare, flow.variables.get((HEAP, (owner.type, None)), UNBOUND))
-
-
-def _find_in_class(kind: type, name: str) -> Any:
+def find_in_class(kind: type, name: str) -> Any:
     return next((vars(base)[name] for base in kind.__mro__ if name in vars(base)), ABSENT)

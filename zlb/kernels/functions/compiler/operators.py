@@ -6,11 +6,12 @@ import operator
 
 import numpy as np
 
-from zlb.kernels.functions.compiler import integers, library, numbers, sequences
+from zlb.kernels.functions.compiler import dicts, fields, integers, library, numbers, sequences
 from zlb.kernels.functions.compiler.code import FALSE, TRUE
 from zlb.kernels.functions.compiler.constants import KEYED_KINDS, ROW_KINDS, lift
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.text import formats, letters, scans, strings
+from zlb.kernels.functions.compiler.text import library as text_library
 from zlb.kernels.functions.compiler.values import (
     Generator,
     Int,
@@ -43,10 +44,14 @@ def compute(flow: Flow, name: str, a: Value, b: Value) -> Value:
     if numbers.is_number(a) and numbers.is_number(b):
         return numbers.compute(flow, name, a, b)
     kinds = a.type.kind, b.type.kind
-    if strings.is_text(a) or strings.is_text(b):
+    if kinds[0] is bytearray and name == "add":
+        return flow.inline(text_library.join_bytearray, a, b)
+    if kinds[0] is not bytearray and (strings.is_text(a) or strings.is_text(b)):
         return _compute_text(flow, name, a, b)
     if {*kinds} <= SET_KINDS:
         return letters.combine_sets(flow, name, a, b)
+    if name == "or_" and kinds == (dict, dict):
+        return dicts.make(flow, fields.read_all(flow, a) | fields.read_all(flow, b))
     if name == "add" and kinds == (list, list):
         return flow.inline(library.join_lists, a, b)
     if (
@@ -67,6 +72,11 @@ def compute(flow: Flow, name: str, a: Value, b: Value) -> Value:
 def compute_in_place(flow: Flow, name: str, a: Value, b: Value) -> Value:
     if name == "add" and isinstance(a.type, List) and b.type.kind is not np.ndarray:
         return flow.inline(library.extend_in_place, a, b)
+    if name == "add" and a.type.kind is bytearray:
+        return flow.inline(text_library.add_to_bytearray, a, b)
+    if name == "or_" and a.type.kind is dict:
+        dicts.update(flow, a, b)
+        return a
     if a.type.kind in (list, set):
         flow.give_up(f"this change of a {a.type.kind.__name__}")
     return compute(flow, name, a, b)
@@ -76,6 +86,7 @@ def compare(flow: Flow, name: str, a: Value, b: Value) -> Value:
     """Return the result of "lt", "eq" or the like."""
     if numbers.is_number(a) and numbers.is_number(b):
         return numbers.compare(flow, name, a, b)
+    a, b = (strings.open_text(flow, one) if strings.is_bytearray(one) else one for one in (a, b))
     kinds = a.type.kind, b.type.kind
     if strings.is_text(a) and kinds[0] is kinds[1]:
         return strings.fold(flow, getattr(operator, name), a, b) or strings.compare(flow, name, a, b)
@@ -111,6 +122,8 @@ def is_contained(flow: Flow, item: Value, container: Value) -> Value:
     kind = container.type.kind
     if strings.is_text(container):
         return strings.fold(flow, operator.contains, container, item) or scans.contains(flow, container, item)
+    if kind is dict and (found := dicts.contains(flow, container, item)):
+        return found
     if isinstance(container.type, SmallSet):
         return letters.contains(flow, container, item)
     if strings.is_text(item) and _has_few_texts(container, item.type.kind):
@@ -153,6 +166,8 @@ def _test_option(flow: Flow, value: Value) -> str:
         flow.give_up(f"the truth of a {value.type.kind.__name__}")
     if isinstance(value.type, Known):
         return TRUE if value.constant else FALSE
+    if value.type.kind is dict:
+        return TRUE if fields.read_all(flow, value) else FALSE
     if isinstance(value.type, SmallSet):
         return numbers.test(flow, letters.measure_set(flow, value))
     if isinstance(value.type, Text):  # also if it is not ASCII

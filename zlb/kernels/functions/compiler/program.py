@@ -17,6 +17,7 @@ from zlb.kernels.functions.compiler.constants import lift, load_variable
 from zlb.kernels.functions.compiler.flow import TEXT_ROOM, Findings, Flow
 from zlb.kernels.functions.compiler.module import Module, assemble
 from zlb.kernels.functions.compiler.plans import Plan
+from zlb.kernels.functions.compiler.stores import Restart, Stores
 from zlb.kernels.functions.compiler.values import (
     WORD_MAX,
     Float,
@@ -60,6 +61,8 @@ class Translator:
         self._function, self._values = function, values
         self._bodies = Bodies()
         self.place = place
+        self.stores = Stores()
+        """What the translations with text have found out."""
 
     def translate(self, plan: Plan) -> Program:
         """Raise `Untranslatable` if the kernel is too complex.
@@ -76,16 +79,29 @@ class Translator:
         return program
 
     def _settle_types(self, plan: Plan) -> Program:
-        findings = Findings(plan)
+        findings = Findings(plan, self.stores if plan.has_text else Stores())
         for _ in range(PASSES_MAX):
             items = [kind.item for kind in findings.lists.values()]
             try:
                 program = self._run_pass(findings)
+                if not program.flow.is_stale and items == [kind.item for kind in findings.lists.values()]:
+                    self._confirm_stores(program)
+                    return program
+            except Restart as restart:
+                findings = Findings(plan, restart.stores)
             except RecursionError:
                 raise Untranslatable("such deeply nested code") from None
-            if not program.flow.is_stale and items == [kind.item for kind in findings.lists.values()]:
-                return program
         raise Untranslatable("variables whose types keep changing")
+
+    def _confirm_stores(self, program: Program) -> None:
+        """Raise `Restart` if a field is not private after all. Only a program with a result can tell."""
+        flow, stores = program.flow, program.flow.findings.stores
+        if not program.can_finish:
+            self.stores = self.stores.share(stores.shared)
+        elif wrong := flow.skipped_fields | (set(stores.private) - flow.read_fields):
+            raise Restart(stores.share(wrong))
+        elif flow.findings.plan.has_text:
+            self.stores = stores
 
     def _run_pass(self, findings: Findings) -> Program:
         flow = Flow(self.place, findings)
@@ -97,6 +113,7 @@ class Translator:
                 arguments.append(load_variable(flow, value) if is_variable else lift(flow, value))
             result = Calls(flow, self._bodies).call(name, arguments, {}, lift(flow, self._function))
             flow.do(f"ret i64 {flow.dispatch(partial(_convert_result, flow), result).parts[0]}")
+            flow.note_skipped_fields()
             can_finish = True
         return Program(flow, can_finish)
 

@@ -10,12 +10,13 @@ from functools import partial
 
 import numpy as np
 
-from zlb.kernels.functions.compiler import integers, library, memory, numbers
+from zlb.kernels.functions.compiler import dicts, fields, integers, library, memory, numbers
 from zlb.kernels.functions.compiler.code import Cause, PathEnded
 from zlb.kernels.functions.compiler.constants import ROW_KINDS, lift, open_constant
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.registry import translates
-from zlb.kernels.functions.compiler.text import strings
+from zlb.kernels.functions.compiler.text import byte_arrays, strings
+from zlb.kernels.functions.compiler.text import library as text_library
 from zlb.kernels.functions.compiler.values import (
     NONE,
     WORD_MAX,
@@ -42,7 +43,7 @@ UNROLLED_ITEMS_MAX = 16
 
 @translates(library.as_sequence)
 def open_sequence(flow: Flow, value: Value, /) -> Value:
-    """Return a record, an array, a list, a text or its sorted letters."""
+    """Return a record, an array, a list, a bytearray, a text or its sorted letters."""
     is_short = (
         isinstance(value.type, Known) and value.type.kind is bytes and len(value.constant) <= SHORT_BYTES_MAX
     )
@@ -50,7 +51,7 @@ def open_sequence(flow: Flow, value: Value, /) -> Value:
         return strings.open_text(flow, value)
     if isinstance(value.type, Known):
         return open_constant(flow, value.constant)
-    if not isinstance(value.type, Record | Array | List | Text | Letters):
+    if not isinstance(value.type, Record | Array | List | Text | Letters) and not strings.is_bytearray(value):
         name = "generator" if isinstance(value.type, Generator) else value.type.kind.__name__
         flow.give_up(f"a {name} as a sequence")
     return value
@@ -59,8 +60,8 @@ def open_sequence(flow: Flow, value: Value, /) -> Value:
 def measure(flow: Flow, value: Value) -> Value:
     """Return the number of items. That of a range may exceed a word."""
     sequence = open_sequence(flow, value)
-    if isinstance(sequence.type, Text | Letters):
-        return strings.measure(flow, _read_text(sequence))
+    if _has_text(sequence):
+        return strings.measure(flow, _read_text(flow, sequence))
     if isinstance(sequence.type, List):
         return memory.measure_list(flow, sequence)
     if isinstance(sequence.type, Array):
@@ -73,7 +74,7 @@ def measure(flow: Flow, value: Value) -> Value:
 def get_item(flow: Flow, container: Value, key: Value) -> Value:
     kind = container.type.kind
     if kind is dict:
-        return flow.inline(library.look_up, container, key)
+        return dicts.get_item(flow, container, key)
     if isinstance(key.type, Record) and key.type.kind is tuple and kind in (np.ndarray, np.memmap):
         for part in split_record(key):
             container = flow.dispatch(partial(get_item, flow), container, part)
@@ -90,6 +91,11 @@ def get_item(flow: Flow, container: Value, key: Value) -> Value:
 
 
 def set_item(flow: Flow, container: Value, key: Value, item: Value) -> Value:
+    if container.type.kind is dict:
+        return fields.write(flow, container, dicts.read_key(flow, key), item)
+    if strings.is_bytearray(container):
+        place = _check_index(flow, container, key)
+        return flow.dispatch(partial(byte_arrays.set_byte, flow, container, place), item)
     if isinstance(container.type, List):
         index = _check_index(flow, container, key).parts[0]
         memory.write_list(flow, container, index, _limit_growth(flow, container.type.item, item))
@@ -131,20 +137,22 @@ def unpack(flow: Flow, value: Value, count: int) -> list[Value]:
 
 def iterate(flow: Flow, consume: Callable[[Value], None], iterable: Value) -> Value:
     """Translate a loop whose body is `consume`."""
+    if iterable.type.kind is dict:
+        iterable = dicts.view_keys(flow, iterable)
     if isinstance(iterable.type, Generator):
         iterable.type.produce(consume)
         return NONE
     sequence = open_sequence(flow, iterable)
     if isinstance(sequence.type, Text | Letters):
-        return strings.iterate(flow, consume, _read_text(sequence))
+        return strings.iterate(flow, consume, _read_text(flow, sequence))
     if isinstance(sequence.type, Record) and flow.findings.plan.has_text and _is_unrolled(sequence.type):
         return _unroll(flow, consume, split_record(sequence))
     first_size = measure(flow, sequence)
-    end = flow.add_label()
+    end, may_grow = flow.add_label(), isinstance(sequence.type, List) or strings.is_bytearray(sequence)
 
     def run_body(count: str) -> None:
         index = Value(Int(0, WORD_MAX), (count,))
-        size = measure(flow, sequence) if isinstance(sequence.type, List) else first_size  # a list may grow
+        size = measure(flow, sequence) if may_grow else first_size
         flow.leave_if(integers.compare(flow, "ge", index, size), end, is_folded=True)
         consume(_read(flow, sequence, integers.assume(flow, index, 0, size.bounds.hi - 1)))
 
@@ -158,6 +166,8 @@ def iterate(flow: Flow, consume: Callable[[Value], None], iterable: Value) -> Va
 def take_slice(flow: Flow, whole: Value, *bounds: Value) -> Value:
     if strings.is_text(whole):
         return flow.dispatch(partial(strings.take_slice, flow, whole), *bounds)
+    if strings.is_bytearray(whole):
+        return flow.inline(text_library.slice_bytearray, whole, *bounds)
     return flow.inline(library.take_slice, whole, *bounds)
 
 
@@ -170,8 +180,14 @@ def _limit_growth(flow: Flow, old: Type | None, item: Value) -> Value:
     return item if new.hi <= granted else flow.convert(item, replace(new, lo=0, hi=granted))
 
 
-def _read_text(sequence: Value) -> Value:
-    return Value(sequence.type.text, sequence.parts) if isinstance(sequence.type, Letters) else sequence
+def _has_text(sequence: Value) -> bool:
+    return isinstance(sequence.type, Text | Letters) or strings.is_bytearray(sequence)
+
+
+def _read_text(flow: Flow, sequence: Value) -> Value:
+    if isinstance(sequence.type, Letters):
+        return Value(sequence.type.text, sequence.parts)
+    return byte_arrays.read(flow, sequence)
 
 
 def _is_unrolled(record: Record) -> bool:
@@ -207,8 +223,8 @@ def _check_index(flow: Flow, sequence: Value, key: Value) -> Value:
 
 
 def _read(flow: Flow, sequence: Value, index: Value) -> Value:
-    if isinstance(sequence.type, Text | Letters):
-        return strings.read_item(flow, _read_text(sequence), index)
+    if _has_text(sequence):
+        return strings.read_item(flow, _read_text(flow, sequence), index)
     if isinstance(sequence.type, List):
         return memory.read_list(flow, sequence, index.parts[0])
     if isinstance(sequence.type, Array):

@@ -7,8 +7,9 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
+from typing import cast
 
-from zlb.kernels.functions.compiler import intrinsics, operators, sequences
+from zlb.kernels.functions.compiler import dicts, intrinsics, operators, sequences
 from zlb.kernels.functions.compiler.code import Cause, PathEnded
 from zlb.kernels.functions.compiler.expressions import ARITHMETIC, Expressions, quote
 from zlb.kernels.functions.compiler.flow import Label
@@ -32,6 +33,8 @@ class Statements(Expressions):
                 pass
             case ast.Global() if scope.parent is None:
                 pass
+            case ast.Expr(ast.Call(ast.Attribute(_, "pop")) as call):  # it may drop a leftover
+                self.evaluate_iterable(call)
             case ast.Expr(expression):
                 self.evaluate(expression)
             case ast.Assign([ast.Tuple() as target], source):
@@ -50,6 +53,11 @@ class Statements(Expressions):
                 self._run_while(node)
             case ast.For():
                 self._run_for(node)
+            case ast.Try(finalbody=[]):
+                self._run_try(node)
+            case ast.Delete(targets) if all(isinstance(one, ast.Subscript) for one in targets):
+                for item in cast(list[ast.Subscript], targets):
+                    self.apply(node, dicts.pop, self.evaluate(item.value), self.evaluate(item.slice))
             case ast.Break():
                 flow.jump(scope.loops[-1].end)
             case ast.Continue():
@@ -89,6 +97,17 @@ class Statements(Expressions):
             self.store_attribute(target, target.attr, owner, compute(old))
         else:
             self.assign(target, compute(self.evaluate(target)))
+
+    def _run_try(self, node: ast.Try) -> None:
+        """Whatever raises gives up, so only Python reaches a handler."""
+        flow = self.flow
+        was_in_try = flow.is_in_try
+        flow.has_try = flow.is_in_try = True
+        try:
+            self.run(node.body)
+        finally:
+            flow.is_in_try = was_in_try
+        self.run(node.orelse)
 
     def _run_while(self, node: ast.While) -> None:
         exhausted, end = self.flow.add_label(), self.flow.add_label()

@@ -240,7 +240,7 @@ class SmallSet:
 
 @dataclass(frozen=True)
 class Instance:
-    """An object that compiled code has made at one site. It has a serial number; see `objects.py`."""
+    """An object, a dict or a bytearray that compiled code has made at one site. See `fields.py`."""
 
     kind: type
     site: Site
@@ -253,7 +253,7 @@ class Instance:
 
 @dataclass(frozen=True)
 class Record:
-    """A fixed number of values: a tuple, a global list of mixed types, or the start, stop and step of a range."""
+    """A fixed number of values: a tuple, a list that cannot change, or the start, stop and step of a range."""
 
     kind: type
     items: tuple[Type, ...]

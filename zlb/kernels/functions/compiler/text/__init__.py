@@ -7,6 +7,8 @@ replacing.py    `replace`
 digits.py       integers as digits, and back
 formats.py      format specifications, `%` and `str.format`
 binary.py       encodings, `to_bytes` and `struct`
+byte_arrays.py  `bytearray`
+containers.py   `json.dumps`, and `repr` of dicts and lists
 letters.py      `sorted` of a string, and small sets
 hashing.py      the padding and the blocks of a hash
 library.py      the functions and classes that are written in Python

@@ -6,16 +6,17 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial, reduce
 from string import Formatter
+from types import FunctionType
 from typing import NamedTuple
 
 import numpy as np
 
-from zlb.kernels.functions.compiler import integers, numbers
+from zlb.kernels.functions.compiler import data_classes, integers, library, numbers, objects
 from zlb.kernels.functions.compiler.code import Cause
 from zlb.kernels.functions.compiler.constants import lift
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.integers import ZERO
-from zlb.kernels.functions.compiler.text import binary, digits, strings
+from zlb.kernels.functions.compiler.text import binary, containers, digits, strings
 from zlb.kernels.functions.compiler.text.strings import concatenate, fold, open_text, read_option
 from zlb.kernels.functions.compiler.values import Int, Known, Record, Value, make_int, make_text, split_record
 
@@ -42,6 +43,11 @@ def convert(conversion: str, flow: Flow, value: Value = EMPTY, /) -> Value:
     """Return the result of one of `CONVERSIONS`."""
     if folded := fold(flow, CONVERSIONS[conversion], value):
         return folded
+    kind = value.type.kind
+    if conversion != "a" and objects.is_plain(kind):
+        return _convert_object(conversion, flow, value)
+    if (conversion != "a" and kind in (dict, list, tuple)) or (conversion == "r" and kind is str):
+        return containers.spell(flow, containers.Style(), value)
     if conversion != "s" and value.type.kind not in (int, bool):
         flow.give_up(f"repr() of a {value.type.kind.__name__}")
     if value.type.kind is bool:
@@ -148,6 +154,20 @@ class _Template:
         if self._has_numbers and self._unnamed:
             self._flow.give_up("fields with and without numbers", Cause.UNUSUAL)
         return self._values[name]
+
+
+def _convert_object(conversion: str, flow: Flow, instance: Value) -> Value:
+    """Call a class's own `__str__` or `__repr__`. `format` comes here too, so the class must have no `__format__`."""
+    kind = instance.type.kind
+    has_str = conversion == "s" and objects.find_in_class(kind, "__str__") is not object.__str__
+    name = "__str__" if has_str else "__repr__"
+    method = objects.find_in_class(kind, name)
+    if type(method) is not FunctionType or objects.find_in_class(kind, "__format__") is not object.__format__:
+        flow.give_up(f"the text of a {kind.__name__}")
+    if data_classes.find_generated(kind, name):
+        return data_classes.represent(flow, instance)
+    text = flow.inline(library.call, lift(flow, method), instance)
+    return flow.dispatch(partial(open_text, flow, kind=str, allows_utf8=True), text)
 
 
 def _read_layout(found: re.Match[str]) -> Layout:

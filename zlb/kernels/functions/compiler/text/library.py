@@ -182,6 +182,7 @@ def fit_room(text: Any) -> Any:
 
 @translates(bytes)
 def make_bytes(source: Any = b"", /, encoding: Any = MISSING) -> Any:
+    source = read_bytearray(source)
     if type(source) is str and encoding is not MISSING:
         return source.encode(encoding)
     if type(source) is str or encoding is not MISSING:
@@ -217,6 +218,72 @@ def unhexlify(text: Any, /) -> Any:
     if digits and not digits.isalnum():
         raise ValueError
     return bytes.fromhex(digits)
+
+
+# Bytearrays
+
+
+def new_bytearray(data: Any) -> Any:
+    """Return a new bytearray with these bytes."""
+
+
+def read_bytearray(value: Any) -> Any:
+    """Return the present bytes of a bytearray, and any other value as it is."""
+
+
+def write_bytearray(array: Any, data: Any) -> None:
+    """Replace the bytes of a bytearray that the kernel has made, or give up."""
+
+
+@translates(bytearray)
+def make_bytearray(source: Any = b"", /, encoding: Any = MISSING) -> Any:
+    return new_bytearray(make_bytes(source, encoding))
+
+
+def parse_bytearray(text: Any, /) -> Any:
+    return new_bytearray(bytes.fromhex(text))
+
+
+@translates_method("copy", bytearray)
+def copy_bytearray(array: Any, /) -> Any:
+    return new_bytearray(read_bytearray(array))
+
+
+def join_bytearray(array: Any, more: Any) -> Any:
+    return new_bytearray(b"" + read_bytearray(array) + more)
+
+
+def slice_bytearray(array: Any, start: Any, stop: Any, step: Any) -> Any:
+    return new_bytearray(read_bytearray(array)[start:stop:step])
+
+
+def add_to_bytearray(array: Any, more: Any) -> Any:
+    if type(more) is not bytes:  # Python refuses the array itself
+        unsupported("`+=` with anything but bytes")
+    write_bytearray(array, b"" + array + more)
+    return array
+
+
+@translates_method("append", bytearray)
+def append_byte(array: Any, number: Any, /) -> None:
+    write_bytearray(array, b"" + array + make_byte(number))
+
+
+@translates_method("extend", bytearray)
+def extend_bytearray(array: Any, items: Any, /) -> None:
+    if type(items) is int:
+        raise TypeError
+    more = make_bytes(items)
+    write_bytearray(array, b"" + array + more)
+
+
+def assign_slice(array: Any, start: Any, stop: Any, items: Any) -> None:
+    if type(array) is not bytearray or type(items) is int:
+        unsupported("this assignment to a slice")
+    old = b"" + array
+    head = b"" if start is None else old[:start]
+    end = len(old[:stop])
+    write_bytearray(array, head + make_bytes(items) + (old[end:] if end >= len(head) else old[len(head) :]))
 
 
 # Sets

@@ -91,10 +91,11 @@ FUNCTIONS: dict[Any, Callable[..., Any]] = {
     library.is_set: partial(_has_kind, (set, frozenset)),
     library.make_byte: partial(scans.make_letter, bytes),
 }
-CONSUMERS = (library.join, library.make_bytes, library.make_set)
+CONSUMERS = (library.join, library.make_bytearray, library.make_bytes, library.make_set)
 FOLDED = (chr, ord, struct.pack)
 """Python computes these for constants, which their translations may not cover."""
 CLASS_METHODS: dict[tuple[type, str], Callable[..., Any]] = {
+    (bytearray, "fromhex"): library.parse_bytearray,
     (bytes, "fromhex"): binary.parse_hex,
     (int, "from_bytes"): binary.from_bytes,
 }
@@ -120,8 +121,8 @@ METHODS: dict[tuple[Any, str], Callable[..., Any]] = {
     **{(kind, name): translation for kind in (str, bytes) for name, translation in _SHARED.items()},
     **{(str, name): partial(scans.test_class, name) for name in ("isdecimal", "isnumeric")},
     **{(kind, "to_bytes"): binary.to_bytes for kind in (int, bool)},
-    (bytes, "decode"): binary.decode,
-    (bytes, "hex"): binary.spell_hex,
+    **{(kind, "decode"): binary.decode for kind in (bytes, bytearray)},
+    **{(kind, "hex"): binary.spell_hex for kind in (bytes, bytearray)},
     (str, "encode"): binary.encode,
     (str, "format"): formats.fill_template,
 }

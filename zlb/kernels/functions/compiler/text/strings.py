@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import partial, reduce
 from typing import Any
 
-from zlb.kernels.functions.compiler import integers, memory, numbers
+from zlb.kernels.functions.compiler import fields, integers, memory, numbers
 from zlb.kernels.functions.compiler.code import FALSE, TRUE, Cause, PathEnded
 from zlb.kernels.functions.compiler.constants import lift
 from zlb.kernels.functions.compiler.flow import ROOM_MAX, Flow
@@ -20,6 +20,7 @@ from zlb.kernels.functions.compiler.values import (
     TEXT_MAX,
     WORD_MAX,
     Array,
+    Instance,
     Int,
     Known,
     Record,
@@ -41,10 +42,16 @@ SURE_COUNT_MAX = 512
 """A number of repetitions that may be larger gets only the room of a growing text."""
 UNROLLED_MAX = 3000
 """The instructions up to which a loop over a text is unrolled."""
+BYTEARRAY_FIELD = "data"
 
 
 def is_text(value: Value) -> bool:
     return value.type.kind in (str, bytes)
+
+
+def is_bytearray(value: Value) -> bool:
+    """Return whether a value is one that the kernel has made."""
+    return isinstance(value.type, Instance) and value.type.kind is bytearray
 
 
 def open_text(flow: Flow, value: Value, kind: type | None = None, *, allows_utf8: bool = False) -> Value:
@@ -53,6 +60,8 @@ def open_text(flow: Flow, value: Value, kind: type | None = None, *, allows_utf8
         value = make_text(value.constant)
     elif isinstance(value.type, Array) and value.type.kinds == (bytes,):  # a row of a table
         value = _load_row(flow, value)
+    elif is_bytearray(value):
+        value = fields.require_present(flow, fields.read(flow, value, BYTEARRAY_FIELD))
     if not isinstance(value.type, Text) or kind not in (None, value.type.kind):
         flow.give_up(f"this use of a {value.type.kind.__name__} as text")
     if value.type.kind is str and not value.type.is_ascii and not allows_utf8:
@@ -114,7 +123,7 @@ def fold(flow: Flow, function: Callable[..., Any], /, *values: Value, **keywords
     """Let Python compute a function, if its arguments are constants and its result is immutable."""
     arguments = list(map(read_plain, values))
     named = {name: read_plain(value) for name, value in keywords.items()}
-    if any(one is VARYING for one in (*arguments, *named.values())):
+    if any(one is VARYING or _holds_stored(flow, one) for one in (*arguments, *named.values())):
         return None
     try:
         result = function(*arguments, **named)
@@ -353,6 +362,15 @@ def _load_row(flow: Flow, row: Value) -> Value:
 
 def _read_literals(row: Sequence[str], size: int) -> bytes:
     return b"".join(int(word).to_bytes(4, "little") for word in row)[:size]
+
+
+def _holds_stored(flow: Flow, plain: Any) -> bool:
+    """Return whether a constant is or contains a dict in which the kernel stores."""
+    stores = flow.findings.stores
+    if not stores or type(plain) in SCALARS:
+        return False
+    items = list(plain.values() if type(plain) is dict else plain)
+    return bool(stores.list_names(plain)) or any(_holds_stored(flow, item) for item in items)
 
 
 def _is_plain(constant: object) -> bool:
