@@ -9,6 +9,7 @@ HEAD = """\
 import binascii
 import collections
 import dataclasses
+import datetime
 import hashlib
 import hmac
 import json
@@ -82,7 +83,7 @@ class Sealed:
 
 RECORD = {"time": 0.1 + 0.2, "to": 'a"b\\n', "nonce": 0, "rows": [{}, (1,), {2: True}]}
 STORED, SEALED, PAID = {"nonce": 0, "id": "x"}, Sealed(0), Payment("bob")
-CHAIN = [RECORD, STORED]
+CHAIN, NOON = [RECORD, STORED], datetime.datetime(2024, 2, 29, 12, 0, 0, 7)
 
 
 def reset_state():
@@ -263,6 +264,11 @@ STRINGS = {
     ),
     "dicts": (
         *("json.dumps($d, $j)", "json.dumps($d, $j)", "json.dumps($e, $j)", "str($d)", "f'{$v}' + repr($e)"),
+        *(
+            "f'{NOON}{$v}'",
+            "json.dumps({'at': NOON, 'n': $i}, default=str)",
+            "str([{'k': one} for one in ($e, 1)])",
+        ),
         *("':'.join($d)", "''.join(f'{key}={one!r}' for key, one in $d.items())", "'{nonce}'.format(**$d)"),
         *(
             "str(Sealed($i))",

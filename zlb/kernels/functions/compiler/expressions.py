@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import json
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -22,7 +23,7 @@ from zlb.kernels.functions.compiler import (
 from zlb.kernels.functions.compiler.code import Cause, PathEnded
 from zlb.kernels.functions.compiler.constants import lift
 from zlb.kernels.functions.compiler.scopes import Scope
-from zlb.kernels.functions.compiler.text import formats
+from zlb.kernels.functions.compiler.text import containers, formats
 from zlb.kernels.functions.compiler.text import library as text_library
 from zlb.kernels.functions.compiler.values import (
     NONE,
@@ -62,6 +63,8 @@ COMPARISONS: dict[type, str] = {
     ast.NotEq: "ne",
 }
 QUOTED_MAX = 40
+SPELLERS = (Known(str), Known(repr), Known(json.dumps))
+Comprehension = ast.GeneratorExp | ast.ListComp | ast.SetComp | ast.DictComp
 Call = Callable[[str, Sequence[Value], dict[str, Value], Value], Value]
 """Translates a call, given the text of its function, its arguments, its keywords and the function."""
 
@@ -212,7 +215,7 @@ class Expressions:
             for piece in node.values:
                 text = self.apply(node, operators.compute, "add", text, self.evaluate(piece))
             return text
-        value = self.evaluate(node.value)
+        value = self._evaluate_frozen(node.value)
         specification = formats.EMPTY if node.format_spec is None else self.evaluate(node.format_spec)
         if node.conversion >= 0:
             self.scope.enter(node)
@@ -227,15 +230,32 @@ class Expressions:
                 given |= fields.read_all(self.flow, self.evaluate(item))
             else:
                 name = dicts.read_key(self.flow, self.evaluate(key))
-                given[name] = self._evaluate_field(item)
+                given[name] = self._evaluate_frozen(item)
         self.scope.enter(node)
         return dicts.make(self.flow, given)
 
-    def _evaluate_field(self, node: ast.expr) -> Value:
-        """A list within a dict keeps its length and its constants. Any change of it gives up."""
-        if isinstance(node, ast.List):
-            return make_record(self._spread(node.elts, self._evaluate_field), list)
+    def _evaluate_frozen(self, node: ast.expr) -> Value:
+        """A list within a dict, or one that becomes text, keeps its length and its constants. A change gives up."""
+        match node:
+            case ast.List(items):
+                return make_record(self._spread(items, self._evaluate_frozen), list)
+            case ast.ListComp(_, [ast.comprehension(ifs=[])]):
+                return self._unroll(node)
         return self.evaluate(node)
+
+    def _unroll(self, node: ast.ListComp) -> Value:
+        """Each item of a short sequence gets a scope of its own, so that the dicts that it makes stay apart."""
+        (clause,), results = node.generators, []
+        iterable = self.evaluate_iterable(clause.iter)
+        self.scope.enter(node)
+        if not containers.has_few_items(iterable):
+            return self._collect(self._generate(node, iterable))
+        for at, item in enumerate(containers.list_items(self.flow, iterable)):
+            inner = Expressions(self._open_scope(node, f"item {at}"), self._call)
+            with self.flow.entering(inner.scope.frame):
+                inner.assign(clause.target, item)
+                results.append(require_data(inner._evaluate_frozen(node.elt)))
+        return make_record(results, list)
 
     def _collect_dict(self, node: ast.DictComp) -> Value:
         generator = self._make_generator(node)
@@ -330,6 +350,8 @@ class Expressions:
         is_list = len(node.args) == 1 and isinstance(node.args[0], ast.List | ast.ListComp)
         if is_list and not node.keywords and intrinsics.is_consumer(function):
             arguments = [*leading, self._evaluate_items(node.args[0])]
+        elif is_list and function.type in SPELLERS:
+            arguments = [*leading, self._evaluate_frozen(node.args[0])]
         else:
             arguments = [*leading, *self._spread(node.args, self.evaluate_iterable)]
         keywords: fields.Fields = {}
@@ -344,13 +366,19 @@ class Expressions:
         self.scope.enter(node)
         return self.flow.dispatch(partial(self._call, quote(node.func), arguments, keywords), function)
 
-    def _make_generator(self, node: ast.GeneratorExp | ast.ListComp | ast.SetComp | ast.DictComp) -> Value:
-        first = self.evaluate_iterable(node.generators[0].iter)
+    def _make_generator(self, node: Comprehension) -> Value:
+        return self._generate(node, self.evaluate_iterable(node.generators[0].iter))
+
+    def _open_scope(self, node: Comprehension, *distinction: str) -> Scope:
         targets = [one for clause in node.generators for one in ast.walk(clause.target)]
         names = frozenset(
             one.id for one in targets if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store)
         )
-        scope = Scope(self.flow, (*self.scope.frame, id(node)), names, self.scope.function, self.scope)
+        frame = (*self.scope.frame, id(node), *distinction)
+        return Scope(self.flow, frame, names, self.scope.function, self.scope)
+
+    def _generate(self, node: Comprehension, first: Value) -> Value:
+        scope = self._open_scope(node)
 
         def produce(consume: Callable[[Value], None]) -> None:
             scope.consume = consume

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
+from datetime import datetime, timezone
 from functools import partial, reduce
 from itertools import groupby
 from typing import Any, NamedTuple
@@ -93,20 +94,34 @@ def spell(flow: Flow, style: Style, value: Value) -> Value:
         return flow.inline(library.represent, value)
     if kind is bool:
         return flow.choose(numbers.test(flow, value), partial(make_text, "true"), partial(make_text, "false"))
-    if style.default == NONE or not objects.is_plain(kind):
+    if style.default == NONE or not (objects.is_plain(kind) or is_fixed_time(value)):
         flow.give_up(f"a {kind.__name__} in JSON")
     converted = flow.inline(library.call, style.default, value)
-    if any(objects.is_plain(option.kind) for option in list_options(converted.type)):  # it might never end
+    kinds = [option.kind for option in list_options(converted.type)]
+    if datetime in kinds or any(map(objects.is_plain, kinds)):  # it might never end
         flow.give_up("a `default` that returns another object")
     return flow.dispatch(partial(spell, flow, style), converted)
 
 
+def has_few_items(value: Value) -> bool:
+    """Return whether a value is a list or a tuple whose length is constant and small."""
+    if value.type.kind not in (list, tuple):
+        return False
+    if isinstance(value.type, Known):
+        return len(value.constant) <= fields.FIELDS_MAX
+    return isinstance(value.type, Record)
+
+
+def is_fixed_time(value: Value) -> bool:
+    """Return whether a value is a global date and time whose text involves no code of the user's."""
+    return value.type.kind is datetime and type(value.constant.tzinfo) in (timezone, type(None))
+
+
 def list_items(flow: Flow, sequence: Value) -> list[Value]:
-    """Return the items of a list or a tuple whose length is constant."""
+    if not has_few_items(sequence):
+        flow.give_up(f"this use of such a {sequence.type.kind.__name__}")
     if isinstance(sequence.type, Record):
         return split_record(sequence)
-    if not isinstance(sequence.type, Known) or len(sequence.constant) > fields.FIELDS_MAX:
-        flow.give_up(f"this use of such a {sequence.type.kind.__name__}")
     return [lift(flow, item) for item in sequence.constant]
 
 

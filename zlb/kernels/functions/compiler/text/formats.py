@@ -43,6 +43,8 @@ def convert(conversion: str, flow: Flow, value: Value = EMPTY, /) -> Value:
     """Return the result of one of `CONVERSIONS`."""
     if folded := fold(flow, CONVERSIONS[conversion], value):
         return folded
+    if containers.is_fixed_time(value):
+        return make_text(CONVERSIONS[conversion](value.constant))
     kind = value.type.kind
     if conversion != "a" and objects.is_plain(kind):
         return _convert_object(conversion, flow, value)
