@@ -1,8 +1,8 @@
 """Users' own kernels: their rates against C, hand-written numba and an earlier release; their start and memory; whole
 searches in Python and on peers.
 
-The first rates are those of one thread, in CPU time. The part `c` needs gcc, `power` gmpy2, and `release` an
-earlier checkout:
+The first rates are those of one thread, in CPU time. The part `c` needs gcc, `hashcat` that program, `power` gmpy2,
+and `release` an earlier checkout:
 
     mkdir old && git archive COMMIT zlb | tar x -C old && python bench/own_kernels.py --against old
 """
@@ -26,6 +26,7 @@ import click
 from support import (
     common,
     detached_kernels,
+    hashcat,
     own_kernel_grids,
     own_puzzles,
     own_puzzles_numba,
@@ -46,6 +47,7 @@ TEXT_IN_NUMBA = ("palindrome", "truncatable", "seeded")
 PARTS = (
     "c",
     "text",
+    "hashcat",
     "power",
     "short",
     "release",
@@ -57,7 +59,9 @@ PARTS = (
     "detached",
     "slices",
 )
-NEEDS = {"c": "gcc", "power": "gmpy2", "release": "--against"}
+NEEDS = {"c": "gcc", "hashcat": "hashcat", "power": "gmpy2", "release": "--against"}
+HASHCAT_TWINS = {"md5_zeros": "md5", "sha256_zeros": "sha256", "below_target": "sha256"}
+"""Each kernel hashes one block for an integer, like that attack for a candidate."""
 SCRIPT = Path(own_puzzles.__file__)
 CHECKOUT = common.HERE.parent
 
@@ -100,6 +104,14 @@ def compare_with_rivals(names: Iterable[str], seconds: float) -> dict[str, float
             command = [sys.executable, "-P", own_text_puzzles.__file__, name, str(seconds)]
             found = json.loads(subprocess.check_output(command, env=os.environ | {"ZLB_KERNEL_DIR": cache}))
         figures |= {f"{name}: {what}": value for what, value in found.items()}
+    return figures
+
+
+def compare_with_hashcat(seconds: float) -> dict[str, float]:
+    figures = {}
+    for name, attack in HASHCAT_TWINS.items():
+        ours = compare_with_rivals([name], seconds)[f"{name}: M/s"] * 1e6
+        figures[f"{name}: zlb / hashcat"] = ours / hashcat.measure(hashcat.ATTACKS[attack])
     return figures
 
 
@@ -177,6 +189,8 @@ def main(
     if shutil.which("gcc"):
         measures["c"] = partial(compare_with_c, seconds)
     measures["text"] = partial(compare_with_rivals, own_text_puzzles.TEXT_TRIALS, seconds)
+    if shutil.which("hashcat"):
+        measures["hashcat"] = partial(compare_with_hashcat, seconds)
     if find_spec("gmpy2"):
         measures["power"] = partial(compare_with_rivals, own_text_puzzles.POWER_TRIALS, seconds)
     measures["short"] = measure_short_search

@@ -10,6 +10,7 @@ import statistics
 import struct
 import sys
 import time
+import zlib
 from collections.abc import Callable
 from importlib import import_module
 from typing import Any, NamedTuple
@@ -97,6 +98,38 @@ def seeded(n: int) -> bool:
     return random.randint(0, 999_999) == 123_456
 
 
+class Block:
+    """A toy blockchain's, whose JSON has about 140 bytes and 70 for each payment."""
+
+    def __init__(self, payment_count: int) -> None:
+        self.index, self.time, self.previous, self.nonce = 7, 1.7e9 + 0.25, "5e" * 32, 0
+        payment = {"sender": "alice-2f9c", "recipient": "bob-77e1a0", "amount": 12.5}
+        self.payments = [payment] * payment_count
+
+    def compute_hash(self) -> str:
+        return hashlib.sha256(json.dumps(self.__dict__, sort_keys=True).encode()).hexdigest()
+
+
+SHORT_BLOCK, LONG_BLOCK = Block(1), Block(8)
+
+
+@zlb.kernel
+def short_json(n: int) -> bool:
+    SHORT_BLOCK.nonce = n
+    return SHORT_BLOCK.compute_hash().startswith("00000")
+
+
+@zlb.kernel
+def long_json(n: int) -> bool:
+    LONG_BLOCK.nonce = n
+    return LONG_BLOCK.compute_hash().startswith("00000")
+
+
+@zlb.kernel
+def checksum(n: int) -> bool:
+    return zlib.crc32(f"abcdef{n}".encode()) & 0xFFFFF == 0
+
+
 @zlb.kernel
 def wieferich(n: int) -> bool:
     return n > 1 and pow(2, n - 1, n * n) == 1
@@ -121,7 +154,7 @@ TEXT_TRIALS = {
         built_in=("sha256d", {"prefix": HEADER, "encoding": "u32le", "match": "bitcoin", "target": TARGET}),
     ),
     **{one.name: Trial(one) for one in (magic_hash, stretched, signed, has_word, word_in_list)},
-    **{one.name: Trial(one) for one in (palindromes, same_digits, seeded)},
+    **{one.name: Trial(one) for one in (palindromes, same_digits, seeded, short_json, long_json, checksum)},
 }
 POWER_TRIALS = {"wieferich near 10^9": Trial(wieferich), "wieferich near 10^12": Trial(wieferich, 10**12)}
 Searcher = Callable[[int, int], list[int]]
