@@ -498,7 +498,7 @@ blocks = [Block(str(k), n) for k in range(n % 3 + 1)]
 t = blocks[n % 2 - 1].header
 """,
     "dicts": """
-row = $d
+row = {**$d}
 alias, copy = row, dict(row)
 alias["nonce"] = $e
 if $c:
