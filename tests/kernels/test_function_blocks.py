@@ -98,7 +98,7 @@ def test_python_spells_only_the_texts_that_need_an_escape(function):
         "return len(f'{NOON:%Y}{n}')",
         "return Scaled(n, 3).size",
         "return len(f'{Formatted(n)}')",
-        "return len(vars(hashlib.md5(b'%d' % n)))",
+        "return sum(map(len, map(vars, [hashlib.md5(b'%d' % n)])))",
         "return remember(n) + remember(0) + note(n)",
         "data = bytearray(b'ab')\ndata += data\nreturn len(data)",
         "data = bytearray(2)\ndata.extend(n % 3)\nreturn len(data)",
@@ -233,10 +233,12 @@ def test_a_job_leaves_the_stores_of_the_confirmed_hit(tmp_path, monkeypatch, is_
     monkeypatch.setattr(loop_choice, "COMPILING_S", math.inf)
     monkeypatch.setattr(text_loops, "PYTHON_FIRST_NS", math.inf)
     monkeypatch.setattr(native_loop, "thread_time_ns", partial(next, count(step=200_000_000)))
-    puzzle = player.load_puzzle(draw("SEALED.nonce = n\nreturn str(SEALED).count('7') == 2"), tmp_path)
+    body = "SEALED.nonce = n\nif str(SEALED).count('7') == 2:\n    SEALED.hash = str(n)\n    return True"
+    puzzle = player.load_puzzle(draw(body), tmp_path)
     if is_cached:
         list_hits(puzzle.prepare({}), 0, 1)  # fills the cache
     search = prepare_promptly(puzzle, {})
     assert list_hits(search, 0, 100) == [77] and puzzle.checker({})(77)
-    assert player.count_python_calls(partial(list_hits, search, 1000, 9000))[1] > 0
-    assert puzzle.function.__globals__["SEALED"].nonce == 77
+    hits, calls = player.count_python_calls(partial(list_hits, search, 1000, 9000))
+    sealed = puzzle.function.__globals__["SEALED"]
+    assert calls > len(hits) > 0 and (sealed.nonce, sealed.hash) == (77, "77")

@@ -384,6 +384,8 @@ def test_numba_compiles_a_kernel_that_calls_its_functions(load):
                 scaled = abs(-n * factor * 3)
             except Exception:
                 return False
+            finally:  # so that only numba gets beyond this
+                total += 1
             return (mix(n) + total + scaled) % 7 == 0
     """)
     search = puzzle.prepare({})

@@ -59,7 +59,7 @@ def is_stand_in(kind: type) -> bool:
 def store(flow: Flow, name: str, owner: Value, value: Value) -> Value:
     kind = owner.type.kind
     what = f"a change of the attribute `{name}`"
-    if not _has_own_dict(flow, kind):
+    if not _has_own_dict(kind) and not (is_stand_in(kind) and flow.is_in_library):
         flow.give_up(f"{what} of a {kind.__name__}")
     shared = find_in_class(kind, name)
     if type(shared) is property and type(shared.fset) is FunctionType:
@@ -67,14 +67,15 @@ def store(flow: Flow, name: str, owner: Value, value: Value) -> Value:
         return NONE
     if inspect.isdatadescriptor(shared):
         flow.give_up(f"{what}, which is a {type(shared).__name__}")
-    return fields.write(flow, view_attributes(flow, owner), name, value)
+    holder = owner if isinstance(owner.type, Instance) else view_attributes(flow, owner)
+    return fields.write(flow, holder, name, value)
 
 
 @translates(vars)
 def view_attributes(flow: Flow, owner: Value, /) -> Value:
     """Return an object's `__dict__`."""
     kind = owner.type.kind
-    if not _has_own_dict(flow, kind):
+    if not _has_own_dict(kind):
         flow.give_up(f"the attributes of a {kind.__name__}")
     if isinstance(owner.type, Instance):
         return Value(Instance(dict, owner.type.site), owner.parts)
@@ -83,11 +84,9 @@ def view_attributes(flow: Flow, owner: Value, /) -> Value:
     return lift(flow, vars(owner.constant))
 
 
-def _has_own_dict(flow: Flow, kind: type) -> bool:
-    if is_stand_in(kind):
-        return flow.is_in_library
+def _has_own_dict(kind: type) -> bool:
     is_usual = type(find_in_class(kind, "__dict__")) is GetSetDescriptorType
-    return kind is SimpleNamespace or (is_plain(kind) and is_usual)
+    return kind is SimpleNamespace or (is_plain(kind) and is_usual and not is_stand_in(kind))
 
 
 def look_up(flow: Flow, name: str, owner: Value) -> Member:

@@ -50,15 +50,16 @@ class Stores:
 
     @contextmanager
     def undoing(self) -> Iterator[None]:
-        """Give the private fields their former values after Python has computed some integers."""
-        former = [
-            (owner.object, name, owner.object[name]) for owner, name in self.private if name in owner.object
-        ]
+        """Give each dict with a private field its former values after Python has computed some integers.
+
+        That includes its other fields, so that the `hash` of a hit does not stay beside the `nonce` of another.
+        """
+        former = [(owner.object, owner.object.copy()) for owner in {field.owner for field in self.private}]
         try:
             yield
         finally:
-            for whole, name, value in former:
-                whole[name] = value
+            for whole, values in former:
+                whole.update(values)
 
 
 class Restart(Exception):
