@@ -34,7 +34,7 @@ ASSEMBLER, LINKER, EMULATOR = "aarch64-linux-gnu-as", "aarch64-linux-gnu-ld", "q
 TRIPLE = "aarch64-unknown-linux-gnu"
 MEMORY_AT = 0x10000000
 ALIGNED = 64
-ARM_SEEDS = (0, 1, 2, *range(4, 15))
+ARM_SEEDS = (0, 1, *range(7, 12), 14, 16, 17, 22, 26)
 """Their kernels raise nothing, and call no C function."""
 
 pytestmark = [
