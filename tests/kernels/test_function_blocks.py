@@ -200,9 +200,10 @@ def test_a_store_that_no_later_integer_sees_is_compiled(body):
         "old = dict(STORED)\nSTORED['nonce'] = n\nreturn STORED['nonce'] + isinstance(old['nonce'], int)",
         "SEALED.hash = str(fold(str(vars(SEALED)).encode()))\nreturn len(SEALED.hash) + n",
         "if n == 4:\n    SEALED.nonce = n\n    return SEALED.nonce\nreturn 1",
-        "if n == 4:\n    return eval('SEALED.nonce')\nSEALED.nonce = n\nreturn SEALED.nonce",
-        "try:\n    1 // (n - 4)\nexcept Exception:\n    return SEALED.nonce\nSEALED.nonce = n\nreturn SEALED.nonce",
-        "STORED['b'] = STORED['a'] = n\n" + sum_up("str(STORED)"),
+        "if n == 4:\n    return eval('SEALED.nonce')\nSEALED.nonce = n\nreturn SEALED.nonce < 0",
+        "try:\n    1 // (n - 4)\nexcept:\n    return SEALED.nonce\nSEALED.nonce = n\nreturn SEALED.nonce < 0",
+        "if n % 2:\n    STORED.update(a=n, b=n)\nelse:\n    STORED.update(b=n, a=n)\n"
+        + sum_up("str(STORED)"),
         "STORED['nonce'] = n\n" + "STORED.pop('id', 0)\n" + sum_up("str(STORED)"),
     ],
 )

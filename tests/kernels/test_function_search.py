@@ -1,5 +1,6 @@
 """What a search does around a kernel's compiled code: Python's part, numba, warnings, sources and the cache."""
 
+import fcntl
 import pickle
 import runpy
 import subprocess
@@ -19,6 +20,7 @@ from tests.modes.kernels.player import count_python_calls, review_at_once
 from tests.support.waiting import wait_until
 from zlb.kernels.function_kernel import prepare_promptly
 from zlb.kernels.functions import loop_choice, native_loop, sources
+from zlb.kernels.hashes.codegen import compile_cache
 
 pytestmark = pytest.mark.slow
 
@@ -574,7 +576,7 @@ def test_another_process_compiles_a_long_module_if_it_can(load, tmp_path, monkey
     assert optimise.called != can_start
 
 
-def test_the_compilers_process_ends_with_the_program(tmp_path):
+def test_the_compilers_process_holds_a_lock_and_ends_with_the_program(tmp_path):
     (tmp_path / "endless.py").write_text(
         dedent("""
             import os, threading
@@ -597,6 +599,8 @@ def test_the_compilers_process_ends_with_the_program(tmp_path):
     with subprocess.Popen([sys.executable, "-c", program], cwd=tmp_path, stdin=subprocess.PIPE) as parent:
         wait_until(lambda: noted.exists() and noted.read_text())
         child = psutil.Process(int(noted.read_text()))
+        with open(compile_cache.directory() / "compiling.lock", "a") as lock, pytest.raises(BlockingIOError):
+            fcntl.lockf(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         parent.communicate(b"\n", 60)
     assert parent.returncode == 0
     wait_until(lambda: not child.is_running() or child.status() == psutil.STATUS_ZOMBIE)
@@ -640,3 +644,18 @@ def test_numpys_root_of_a_negative_number_raises_if_the_program_wants_that(load)
     assert count_python_calls(partial(list_hits, puzzle.prepare({}), 9)) == ([0, 1, 2], 0)
     with np.errstate(invalid="raise"), pytest.raises(FloatingPointError):
         list_hits(puzzle.prepare({}), 9)
+
+
+def test_a_replaced_json_dumps_is_not_taken_for_the_original(tmp_path):
+    program = """
+        import functools, json, numpy as np, zlb
+        json.dumps = functools.partial(json.dumps, separators=(",", ":"))
+
+        @zlb.kernel
+        def puzzle(n: int):
+            return len(json.dumps([n, 1])) == 5
+
+        print(len(puzzle.prepare({}).search(0, 20, np.zeros(1, np.uint8), 99).hits))
+    """
+    (tmp_path / "mine.py").write_text(dedent(program))
+    assert subprocess.check_output([sys.executable, tmp_path / "mine.py"], text=True) == "10\n"

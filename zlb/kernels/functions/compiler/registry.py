@@ -14,14 +14,15 @@ Defined = TypeVar("Defined", bound=Translation)
 
 FUNCTIONS: dict[int, Translation] = {}
 """By the original's id, as hashing the user's callable would run the user's code."""
+_originals: list[object] = []
+"""They keep their ids in use, also if the user replaces one in its module."""
 METHODS: dict[tuple[type, str], Translation] = {}
 """By the class and the name. The owner is the first argument."""
 
 
 def translates(*originals: object) -> Callable[[Defined], Defined]:
-    """Register the translation of functions that live as long as the process."""
-
     def register(translation: Defined) -> Defined:
+        _originals.extend(originals)
         FUNCTIONS.update((id(original), translation) for original in originals)
         return translation
 

@@ -31,6 +31,8 @@ DEPTH_MAX = 8
 """A dict may contain itself."""
 UNESCAPED = mask_codes(range(32, 127)) & ~mask_codes(b"\\")
 OPTIONS = ("sort_keys", "separators", "indent", "ensure_ascii")
+DUMPS = [json.dumps] if getattr(json.dumps, "__globals__", None) is vars(json) else []
+"""Some programs replace it with one that has other defaults."""
 
 
 class Style(NamedTuple):
@@ -55,7 +57,7 @@ class Style(NamedTuple):
         return self._replace(depth=self.depth + 1)
 
 
-@translates(json.dumps)
+@translates(*DUMPS)
 def dump(flow: Flow, value: Value, /, *, default: Value = NONE, **options: Value) -> Value:
     flow.require_text()  # only that code knows which globals are constants
     plain = {name: strings.read_plain(one) for name, one in options.items()}
