@@ -6,19 +6,15 @@ from itertools import count
 
 import pytest
 
-from tests.kernels.test_function_texts import (  # noqa: F401 - `compiled` is a fixture
-    check_compiled,
-    compiled,
-    draw,
-    list_hits,
-    play,
-)
+from tests.kernels import text_kernels
+from tests.kernels.text_kernels import check_compiled, draw, list_hits, play
 from tests.modes.kernels import player
 from zlb.kernels.function_kernel import prepare_promptly
 from zlb.kernels.functions import loop_choice, native_loop, race, text_loops
 from zlb.kernels.functions.loops import Batch
 
 pytestmark = pytest.mark.slow
+compiled = text_kernels.compiled
 
 check = partial(check_compiled, vectors="scalar")
 OUTSIDE = """
@@ -197,7 +193,7 @@ def test_a_store_that_no_later_integer_sees_is_compiled(body):
         "if n % 2:\n    STORED['nonce'] = n\n" + sum_up("str(n) + str(CHAIN)"),
         "if n % 2:\n    STORED['late'] = n\nreturn len({**STORED})",
         "old = SEALED.nonce\nSEALED.nonce = n\nreturn old + SEALED.nonce",
-        "old = dict(STORED)\nSTORED['nonce'] = n\nreturn STORED['nonce'] + isinstance(old['nonce'], int)",
+        "old = dict(STORED)\nSTORED['nonce'] = n\nreturn abs(old['nonce']) if n == 4 else STORED['nonce'] < 0",
         "SEALED.hash = str(fold(str(vars(SEALED)).encode()))\nreturn len(SEALED.hash) + n",
         "if n == 4:\n    SEALED.nonce = n\n    return SEALED.nonce\nreturn 1",
         "if n == 4:\n    return eval('SEALED.nonce')\nSEALED.nonce = n\nreturn SEALED.nonce < 0",

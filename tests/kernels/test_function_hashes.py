@@ -4,18 +4,15 @@ import hashlib
 
 import pytest
 
-from tests.kernels.test_function_texts import check_compiled, compiled, draw, play  # noqa: F401 - a fixture
+from tests.kernels import text_kernels
+from tests.kernels.text_kernels import SHA_BODIES, check_compiled, draw, play
 from tests.modes.kernels import player
 from zlb.kernels.functions import native_loop
 from zlb.kernels.functions.compiler import module, sha_routines
 from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS
 
 pytestmark = pytest.mark.slow
-
-SHA_BODIES = {
-    "blocks": "return fold(hashlib.sha256(f\"{'a' * 50}{n}{'b' * 67}\".encode()).digest())",
-    "twice": "return fold(hashlib.sha224(hashlib.sha256(b'x' * 30 + n.to_bytes(5)).digest()).digest())",
-}
+compiled = text_kernels.compiled
 
 
 @pytest.mark.parametrize("body", SHA_BODIES.values(), ids=SHA_BODIES)
@@ -61,7 +58,7 @@ def test_only_avx512_has_a_trial_against_the_instructions(monkeypatch, supported
     assert sha_routines.choose_instructions() == chosen
 
 
-def test_md5_fills_no_more_lanes_than_the_loop_has(monkeypatch, compiled):  # noqa: F811
+def test_md5_fills_no_more_lanes_than_the_loop_has(monkeypatch, compiled):
     monkeypatch.setattr(module, "list_supported", lambda: [VARIANTS["avx512"]])
     check_compiled("return hashlib.md5(n.to_bytes(4)).digest()[0]", count=300, vectors="generic")
     assert compiled[-1] == 32

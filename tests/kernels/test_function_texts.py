@@ -5,16 +5,15 @@ import math
 import threading
 import time
 from functools import partial
-from textwrap import dedent, indent
 
-import numpy as np
 import pytest
 
+from tests.kernels import text_kernels
+from tests.kernels.text_kernels import check_compiled, draw, list_hits, play
 from tests.modes.kernels import player
 from tests.modes.kernels.programs import DrawnKernel
-from tests.modes.kernels.texts import HEAD
 from zlb.kernels.function_kernel import prepare_promptly
-from zlb.kernels.functions import loop_choice, native_loop, text_loops
+from zlb.kernels.functions import loop_choice, text_loops
 from zlb.kernels.functions.background import Background
 from zlb.kernels.functions.compiler.code import Block
 from zlb.kernels.functions.compiler.text import strings
@@ -24,36 +23,7 @@ from zlb.kernels.functions.sources import collect_sources
 from zlb.kernels.interface import KernelError
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture(autouse=True)
-def compiled(monkeypatch):
-    """The lanes of each code that is compiled. numba would take seconds."""
-    player.review_at_once(monkeypatch.setattr)
-    monkeypatch.setattr(loop_choice, "is_hopeless", lambda *_: True)
-    monkeypatch.setattr(loop_choice, "WAITING_NS_MAX", 10**15)
-    counts, compile_loop = [], native_loop.NativeLoop.compile
-    monkeypatch.setattr(
-        native_loop.NativeLoop, "compile", lambda loop: counts.append(loop.lanes) or compile_loop(loop)
-    )
-    return counts
-
-
-def draw(body, start=0, count=70, vectors="avx512", more="", outside=""):
-    source = (
-        f"{HEAD}\n{dedent(outside)}\n@zlb.kernel\ndef puzzle(n: int{more}):\n{indent(dedent(body), '    ')}\n"
-    )
-    return DrawnKernel(source, {}, [(start, start + count)], 0, vectors=vectors)
-
-
-def play(*arguments, **keywords):
-    report = player.play(draw(*arguments, **keywords))
-    assert report["fault"] == "" and "internal error" not in str(report["warnings"])
-    return report
-
-
-def check_compiled(*arguments, **keywords):
-    assert play(*arguments, **keywords) == {"fault": "", "warnings": [], "left": 0}
+compiled = text_kernels.compiled
 
 
 def choose_among(expressions):
@@ -61,10 +31,6 @@ def choose_among(expressions):
     lines = [f"m, case = divmod(n, {len(expressions)})", "s = str(m * 7919 % 10 ** (m % 7)) * (m % 5 > 0)"]
     lines += [f"if case == {at}: return fold(str({one}).encode()) + 1" for at, one in enumerate(expressions)]
     return "\n".join(lines)
-
-
-def list_hits(search, start, stop, hits_max=10**6):
-    return [hit.n for hit in search.search(start, stop, np.zeros(1, np.uint8), hits_max).hits]
 
 
 @pytest.mark.sampled(2)

@@ -15,8 +15,7 @@ import numpy as np
 import pytest
 from llvmlite import binding
 
-from tests.kernels.test_function_hashes import SHA_BODIES
-from tests.kernels.test_function_texts import draw
+from tests.kernels.text_kernels import SHA_BODIES, draw
 from tests.kernels.wide_divisions import divide_by_wide_integers, divide_wide_integers
 from tests.modes.kernels import player
 from tests.modes.kernels.programs import draw_text_kernel
