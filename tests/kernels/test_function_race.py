@@ -27,6 +27,7 @@ class Track:
         self.searched_ns = self.repeating_ns = self._start = 0
         self.is_stopped = False
         monkeypatch.setattr(race, "thread_time_ns", lambda: self.repeating_ns)
+        monkeypatch.setattr(race, "PATIENCE", 10**5)  # it is measured by the real clock
 
     def search(self, duration_ns):
         until_ns = self.searched_ns + duration_ns
@@ -157,6 +158,7 @@ def slowed(tmp_path, monkeypatch):
     """Return what prepares a search whose compiled code seems to need 0.2 s for a batch, and Python no time."""
     monkeypatch.setattr(native_loop, "thread_time_ns", partial(next, count(step=200 * MS)))
     monkeypatch.setattr(race, "thread_time_ns", lambda: 0)
+    monkeypatch.setattr(race, "PATIENCE", 10**5)
     monkeypatch.setattr(search, "thread_time_ns", lambda: 0)
 
     def prepare(body, *earlier, is_prompt=False, **params):
