@@ -239,3 +239,22 @@ def test_a_job_leaves_the_stores_of_the_confirmed_hit(tmp_path, monkeypatch, is_
     hits, calls = player.count_python_calls(partial(list_hits, search, 1000, 9000))
     sealed = puzzle.function.__globals__["SEALED"]
     assert calls > len(hits) > 0 and (sealed.nonce, sealed.hash) == (77, "77")
+
+
+@pytest.mark.parametrize(
+    ("store", "kept"),
+    [
+        ("SEALED.tries += 1", 101),  # with the confirmation
+        ("if text.count('9') > SEALED.tries:\n    SEALED.tries = text.count('9')", 2),
+        ("if text == '42':\n    SEALED.tries = n", 42),
+    ],
+    ids=["counter", "record", "near miss"],
+)
+def test_a_job_keeps_what_other_integers_store_beside_the_nonce(tmp_path, store, kept):
+    body = f"SEALED.nonce = n\ntext = str(SEALED.nonce)\n{store}\nreturn text == '77'"
+    puzzle = player.load_puzzle(draw(body, outside="SEALED.tries = 0"), tmp_path)
+    list_hits(puzzle.prepare({}), 0, 1)  # fills the cache
+    sealed = puzzle.function.__globals__["SEALED"]
+    sealed.tries = 0
+    assert list_hits(prepare_promptly(puzzle, {}), 0, 100) == [77] and puzzle.checker({})(77)
+    assert (sealed.nonce, sealed.tries) == (77, kept)

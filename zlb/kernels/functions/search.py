@@ -88,8 +88,7 @@ class FunctionSearch:
             integers = position.follow_python(batch.integers)
             compiled_ns = perf_counter_ns() - began_ns
             reason = batch.first_reason
-            undoing = self._choice.stores.undoing() if reason and self._is_prompt else nullcontext()
-            with python_turn if reason else nullcontext(), undoing:
+            with python_turn if reason else nullcontext():
                 began_ns, began_cpu_ns = perf_counter_ns(), thread_time_ns()
                 if reason:
                     start = self._finish_batch(batch, integers, flag, hits, hits_max)
@@ -114,6 +113,8 @@ class FunctionSearch:
         """Add the hits of a batch, and return the first integer that is not tested."""
         known = {n: result for n, result in zip(batch.integers, batch.results, strict=False) if result > 0}
         compute = partial(self._look_up, known) if known else self._compute
+        if self._is_prompt:
+            compute = self._choice.stores.undo_after(compute)
         found: list[int] = []
         digests: list[bytes] = []
         packed = _Digests(self._kernel.pack)
@@ -141,12 +142,11 @@ class FunctionSearch:
 
     def _repeat(self, flag: memoryview, position: Position, integers: list[int]) -> bool:
         """See `race.Repeat`."""
-        compute = self._compute
-        with self._choice.stores.undoing():
-            for n in position.follow_python(integers):
-                if flag[0]:
-                    return False
-                compute(n)
+        compute = self._choice.stores.undo_after(self._compute)
+        for n in position.follow_python(integers):
+            if flag[0]:
+                return False
+            compute(n)
         return True
 
     def _store_for(self, n: int, batch: Batch) -> None:

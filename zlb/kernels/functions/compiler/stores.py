@@ -12,10 +12,10 @@ Each step restarts the translation. `search.py` sees to what the user finds in a
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import NamedTuple
+from functools import partial
+from typing import Any, NamedTuple
 
 from zlb.kernels.functions.compiler.values import Known
 
@@ -48,18 +48,34 @@ class Stores:
         """Return the keys of a dict that the kernel stores."""
         return [name for owner, name in (*self.private, *self.shared) if owner.object is whole]
 
-    @contextmanager
-    def undoing(self) -> Iterator[None]:
-        """Give each dict with a private field its former values after Python has computed some integers.
+    def undo_after(self, compute: Callable[[int], Any]) -> Callable[[int], Any]:
+        """Return `compute`, which then gives the private fields their former values.
 
-        That includes its other fields, so that the `hash` of a hit does not stay beside the `nonce` of another.
+        After a hit it also restores the other fields of their dicts, or its `hash` would stay beside the `nonce` of
+        another hit. Confirming the hit repeats those stores. Nothing repeats those of other integers, such as a record.
         """
-        former = [(owner.object, owner.object.copy()) for owner in {field.owner for field in self.private}]
-        try:
-            yield
-        finally:
-            for whole, values in former:
-                whole.update(values)
+        if not self.private:
+            return compute
+        names: dict[Known, list[str]] = {}
+        for owner, name in self.private:
+            names.setdefault(owner, []).append(name)
+        for owner, private in names.items():
+            compute = partial(_compute_and_undo, compute, owner.object, private)
+        return compute
+
+
+def _compute_and_undo(
+    compute: Callable[[int], Any], whole: dict[str, Any], private: list[str], n: int
+) -> Any:
+    former = whole.copy()
+    try:
+        if result := compute(n):
+            whole.update(former)
+        return result
+    finally:
+        for name in private:
+            if name in former:
+                whole[name] = former[name]
 
 
 class Restart(Exception):
