@@ -22,7 +22,6 @@ from zlb.search.search_notes import SearchNote
 from zlb.wire.job_messages import AttemptFilter
 
 if TYPE_CHECKING:
-    from zlb.api.catalog.tracked_handles import TrackedHandle
     from zlb.search.checkpoint_file import SearchCheckpoint
     from zlb.search.request import SearchRequest
 
@@ -74,9 +73,9 @@ class JobHandle(ABC):
         """Return this job if it has items and attempts."""
         raise ZlbError(f"{self.job} is a search, which has hits instead of a journal", ExitCode.USAGE)
 
-    def as_tracked(self) -> TrackedHandle:
-        """Return this job if trackers have its hits."""
-        raise ZlbError(f"{self.job} is not a search at the trackers", ExitCode.USAGE)
+    def explain_untracked(self) -> ZlbError:
+        """Return the error of a command that needs hits from the trackers."""
+        return ZlbError(f"{self.job} is not a search at the trackers", ExitCode.USAGE)
 
 
 class RunHandle(JobHandle):
@@ -221,19 +220,16 @@ class DirectHandle(JobHandle):
         super().__init__(note.job)
         self._note = note
 
-    def as_tracked(self) -> TrackedHandle:
-        raise self._refuse()
-
     def read_entry(self) -> CatalogEntry:
         return describe_note(self._note)
 
     def control(self, action: JobAction) -> None:
-        raise self._refuse()
+        raise self.explain_untracked()
 
     def prioritise(self, priority: int) -> None:
-        raise self._refuse()
+        raise self.explain_untracked()
 
-    def _refuse(self) -> ZlbError:
+    def explain_untracked(self) -> ZlbError:
         return ZlbError(
             f"{self.job} is a search without a tracker, so only its own process ({self._note.pid}) has its hits "
             "and controls it. To stop it, interrupt that process",

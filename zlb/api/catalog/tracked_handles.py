@@ -58,9 +58,6 @@ class TrackedHandle(JobHandle):
     def connect(self) -> Trackers:
         return self._connect(self.trackers)
 
-    def as_tracked(self) -> TrackedHandle:
-        return self
-
     def identify(self, kernel: str = "") -> TrackedHandle:
         """Return the handle for a search with this kernel. Without one, ask the trackers."""
         kernel = kernel or self.connect().ask(queries.DescribeJob(self.job)).kernel
@@ -262,3 +259,10 @@ def is_outage(trackers: Trackers, error: ZlbError) -> bool:
     if error.exit_code is not ExitCode.UNREACHABLE or trackers.is_denied:
         return False
     return isinstance(error, NobodyAnswers) or trackers.linked
+
+
+def require_tracked(handle: JobHandle) -> TrackedHandle:
+    """Return the handle if trackers have its job's hits."""
+    if not isinstance(handle, TrackedHandle):
+        raise handle.explain_untracked()
+    return handle

@@ -248,12 +248,13 @@ def _follow_each(
 
 def _follow(ctx: click.Context, handle: JobHandle, deadline: float | None) -> ExitCode:
     from zlb.api.catalog.handles import RunHandle
+    from zlb.api.catalog.tracked_handles import require_tracked
 
     if isinstance(handle, RunHandle):
         return _collect(ctx, handle, True, deadline)
     from zlb.cli.commands import tracked_job
 
-    search = handle.as_tracked()
+    search = require_tracked(handle)
     request = search.await_request(deadline, partial(shared.complain, ctx))
     if deadline is not None:
         request = request._replace(timeout_ns=max(0, round((deadline - time.monotonic()) * SECOND)))
@@ -295,6 +296,7 @@ def result(
     JOB defaults to the only open job, or the newest if none is open.
     """
     from zlb.api.catalog.handles import RunHandle
+    from zlb.api.catalog.tracked_handles import require_tracked
 
     with open_catalog() as catalog:
         handle = catalog.find(job, "collect")
@@ -304,7 +306,7 @@ def result(
             ctx.exit(_collect(ctx, handle, False, None))
         from zlb.cli.commands import tracked_job
 
-        search = handle.as_tracked()
+        search = require_tracked(handle)
         request = search.fetch_request()._replace(certificate=certificate)
         output = OutputOptions(json, "none", quiet, verbose)
         ctx.exit(tracked_job.show_result(search.open_search(request), output))
