@@ -169,7 +169,9 @@ def test_plain_wait_names_the_other_searches_that_have_ended(call, found):
     for job in jobs:
         found.work(job)
         found.finish(job)
-    assert re.search(f"not shown: .*: {jobs[0]}\n", call("wait").stderr)
+    for _ in range(2):
+        assert re.search(f"not shown: .*: {jobs[0]}\n", call("wait").stderr)
+    call("wait", jobs[0])
     assert "not shown" not in call("wait").stderr
 
 

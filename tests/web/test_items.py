@@ -179,14 +179,19 @@ def test_a_search_at_the_trackers_shows_why_it_waits(coordinator, why):
 
 
 @pytest.mark.parametrize(
-    ("phase", "why"),
-    [(None, "keeper does not answer"), (Waiting("machine", "a quorum"), "a quorum"), (Running(), "")],
+    ("phase", "coordinator", "why"),
+    [
+        (None, "", "keeper does not answer"),
+        (Waiting("machine", "a quorum"), "", "a quorum"),
+        (Running(), "", "runner on the keeper hangs"),
+        (Running(), "runner", ""),
+    ],
 )
-def test_a_detached_kernel_file_is_one_row_with_its_keepers_reason(phase, why):
+def test_a_detached_kernel_file_is_one_row_with_its_keepers_reason(phase, coordinator, why):
     bench = Bench(nodes=[])
     bench.pass_time(6)
     line = ReportedJob(describe_job(bench.core, bench.now), 0, "").to_line(0)
-    line = replace(line, job="j-222222", kernel="sent:puzzle", detail="")
+    line = replace(line, job="j-222222", kernel="sent:puzzle", detail="", coordinator=coordinator)
     folder = replace(SUMMARY, progress=replace(SUMMARY.progress, search=line.job, is_detached=True))
     seen = observe([], programs=list_jobs(make_status(job=JOB, search=line.job, is_detached=True)))
     builder = SnapshotBuilder()

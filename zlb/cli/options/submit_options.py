@@ -96,7 +96,7 @@ class SubmitFlags(shared.Flags):
         multiple=True,
         callback=join_ranges,
         show_default="0:2**32, or all strings of a --mask or padded --encoding",
-        help="A:B is A up to B - 1; also A:+N, :B and @FILE, with 2**32, 1e6, 4Gi, 0xff. Repeatable.",
+        help="A:B ends before B; also A:+N, :B, @FILE, with 2**32, 1e6, 4Gi, 0xff. Repeatable.",
     )
     difficulty: int | None = flag(
         "-d",
