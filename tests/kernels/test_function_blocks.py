@@ -1,6 +1,8 @@
 """Kernels with dicts, JSON, dataclasses, bytearrays, `try` and stores in globals have Python's results and effects."""
 
 import math
+import subprocess
+import sys
 from functools import partial
 from itertools import count
 
@@ -258,3 +260,13 @@ def test_a_job_keeps_what_other_integers_store_beside_the_nonce(tmp_path, store,
     sealed.tries = 0
     assert list_hits(prepare_promptly(puzzle, {}), 0, 100) == [77] and puzzle.checker({})(77)
     assert (sealed.nonce, sealed.tries) == (77, kept)
+
+
+def test_the_compiler_imports_no_file_of_the_user_that_has_a_standard_name(tmp_path):
+    for name in "binascii", "datetime", "json":
+        (tmp_path / f"{name}.py").write_text("raise SystemExit(9)")
+    program = (
+        f"import sys; sys.path.insert(0, {str(tmp_path)!r})\n"
+        "import zlb.kernels.functions.compiler.program, json; print(json.dumps([]))"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "[]\n"

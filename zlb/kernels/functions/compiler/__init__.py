@@ -38,3 +38,7 @@ docs/internals/compiler.md follows one kernel through it. From the bottom up:
     vectors/         rewrites the result, so that each lane of a vector tests one integer
     module.py        adds the search loop
 """
+
+from zlb.kernels.functions.standard_modules import import_standard_modules
+
+import_standard_modules()
