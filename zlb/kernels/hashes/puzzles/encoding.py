@@ -114,7 +114,7 @@ class Encoding(Struct, frozen=True):
             return None
         candidate = self.encode(n)
         text = candidate.decode(errors="surrogateescape")
-        if self.places and not text.isprintable():
+        if self.places and (not text.isprintable() or text.startswith("$HEX[")):
             return f"$HEX[{candidate.hex()}]"
         return text
 
