@@ -143,4 +143,5 @@ def test_a_kept_generator_runs_in_lanes(compiled):
     ],
 )
 def test_what_a_kept_generator_cannot_do_is_pythons(body):
-    play(body, count=6, outside=GENERATORS, vectors="scalar")
+    report = play(body, count=6, outside=GENERATORS, vectors="scalar")
+    assert "Generator" not in str(report["warnings"])  # Python's name is "generator"

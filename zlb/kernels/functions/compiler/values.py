@@ -390,6 +390,10 @@ class LocalGenerator(KeptGenerator):
     """The same if it may read the variables of the call that has made it."""
 
 
+# A warning calls a value by the name of its `kind`.
+KeptGenerator.__name__ = LocalGenerator.__name__ = "generator"
+
+
 @dataclass(frozen=True)
 class Closure:
     """A function that is defined within compiled code."""
