@@ -187,6 +187,22 @@ def test_the_variables_of_what_a_projects_script_loads_travel(far, monkeypatch):
     assert zlb_run(*far.option, "--project", "sh step.sh", ":::", "a").out == "6\n"
 
 
+@pytest.mark.parametrize(
+    ("command", "name", "text"),
+    [
+        ("make -s", "Makefile", "a:\n\t@echo $(RATE)"),
+        ("make -s", "Makefile", "RATE ?= 1\na:\n\t@printenv RA''TE"),
+        ("python3 -m tool", "tool.py", "import os\nprint(os.environ.get('RATE', 1))"),
+    ],
+)
+def test_the_variables_of_a_projects_build_file_or_module_travel(far, monkeypatch, command, name, text):
+    if not shutil.which(command.split()[0]):
+        pytest.skip("make is missing")
+    Path(name).write_text(text)
+    monkeypatch.setenv("RATE", "6")
+    assert zlb_run(*far.option, "--project", command, ":::", "a").out == "6\n"
+
+
 @pytest.mark.parametrize(("language", "is_installed"), [("POSIX", True), ("xx_XX.UTF-8", False)])
 def test_the_locale_travels_if_the_peer_has_it(far, monkeypatch, language, is_installed):
     monkeypatch.setenv("LANG", language)

@@ -76,7 +76,7 @@ def test_the_files_that_a_script_names_are_found(command, script, loaded, direct
 
 def test_the_prose_and_imports_of_python_name_no_files_of_other_languages():
     write({"s.py": '"""Use this to make plots."""\nimport plots', "Makefile": "", "plots.js": ""})
-    assert CommandPlan(CommandLine("python s.py")).script_files == ([], [])
+    assert CommandPlan(CommandLine("python s.py")).script_files == ([], [], [])
 
 
 def test_a_video_is_not_taken_for_typescript():
@@ -93,13 +93,17 @@ def test_files_that_every_item_gets_are_not_watched_twice():
 def test_the_search_does_not_leave_the_working_directory(directory):
     write({"s.sh": f". ../a.sh; . {directory}2/b.sh; . link/a.sh", "../a.sh": "", f"{directory}2/b.sh": ""})
     os.symlink("..", "link")
-    assert CommandPlan(CommandLine("bash s.sh")).script_files == ([], [])
+    assert CommandPlan(CommandLine("bash s.sh")).script_files == ([], [], [])
 
 
 def test_installed_packages_and_circular_links_are_not_searched():
     write({"s.py": "import loop, library", "site-packages/library.py": ""})
     os.symlink(".", "loop")
-    assert CommandPlan(CommandLine("python s.py", env=["PYTHONPATH=site-packages"])).script_files == ([], [])
+    assert CommandPlan(CommandLine("python s.py", env=["PYTHONPATH=site-packages"])).script_files == (
+        [],
+        [],
+        [],
+    )
 
 
 @pytest.mark.parametrize("name", ["lib.sh", "lab.env"])
@@ -124,3 +128,22 @@ def test_a_change_during_the_run_counts_for_code_but_not_for_what_commands_may_w
     zlb_run(*words)
     said = zlb_run(*words).err
     assert "lib.sh" in said and "cache.json" not in said
+
+
+@pytest.mark.parametrize("options", [(), ("--project",)])
+@pytest.mark.slow
+def test_an_edit_to_a_table_that_a_script_names_is_refused(options):
+    write(
+        {
+            "main.sh": 'grep "^$1" ref/weights.tsv | tee -a out.txt',
+            "ref/weights.tsv": "a 1\n",
+            "out.txt": "0\n",
+        }
+    )
+    assert zlb_run(*options, *RUN).out == "a 1\n"
+    write({"ref/other.tsv": ""})
+    assert zlb_run(*options, *RUN).out == "a 1\n"
+    write({"ref/weights.tsv": "a 100\n"})
+    ended = zlb_run(*options, *RUN)
+    assert (ended.code, ended.out) == (2, "") and "the file ref/weights.tsv" in ended.err
+    assert zlb_run("--if-changed", "restart", *options, *RUN).out == "a 100\n"

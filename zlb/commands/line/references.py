@@ -55,8 +55,8 @@ _RECURSIVE = re.compile(r"-[A-Za-z]*[rR][A-Za-z]*|--(?:dereference-)?recursive")
 _IMPORT = re.compile(r"\b(?:import|from) +(\w+)")
 _COMPUTED_SUFFIX = re.compile(r"\)([\w./-]*\w)")
 """As in `$(basename {} .gz).txt`."""
-_READ_VARIABLE = re.compile(rb"""(?:\$ENV\{|\$\{?|env\.|["'])([A-Za-z_]\w*)""")
-"""As in `$NAME`, `os.environ["NAME"]`, `$ENV{NAME}` or `process.env.NAME`."""
+_READ_VARIABLE = re.compile(rb"""(?m)(?:\$ENV\{|\$[{(]?|env\.|["']|^(?=\w+ *[?+]=))([A-Za-z_]\w*)""")
+"""As in `$NAME`, `os.environ["NAME"]`, `$ENV{NAME}` or `process.env.NAME`, and a Makefile's `$(NAME)` or `NAME ?=`."""
 
 
 class _Word(NamedTuple):

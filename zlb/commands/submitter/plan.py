@@ -135,8 +135,8 @@ class CommandPlan:
         for word, path in scripts.items():
             if path == os.path.join(self.directory, word):  # not a tool on the PATH
                 self._variables |= list_script_variables(path)
-        if self.project and scripts:
-            for path in self.script_files.sources:  # what the scripts import
+        if self.project:
+            for path in self.script_files.sources:  # what the scripts import, and build files
                 if self.project.parts.name_of(path):  # not a part of a tool on the PATH
                     self._variables |= list_script_variables(path)
         self._force_moved_paths()
@@ -203,7 +203,7 @@ class CommandPlan:
         folders = [os.path.join(self.directory, folder) for folder in (*python_path, *editable)]
         command = f"{join_read_words(self.command)}\n{self.functions}"
         found = find_script_files(command, self.script_paths, [self.directory, *folders])
-        return ScriptFiles(self._drop_sent(found.sources), self._drop_sent(found.settings))
+        return ScriptFiles(*map(self._drop_sent, found))
 
     def _drop_sent(self, paths: list[str]) -> list[str]:
         sent = tuple(os.path.realpath(file) + os.sep for file in self.transfers.common)

@@ -192,8 +192,8 @@ class CommandRows:
         return self._locate(self._plan.list_own_inputs(self.pending[number], number + 1))
 
     def list_common_inputs(self) -> list[str]:
-        settings = map(_shorten, self._plan.script_files.settings)
-        return [*self._locate(self._plan.common_inputs), *settings]
+        found = self._plan.script_files
+        return [*self._locate(self._plan.common_inputs), *map(_shorten, found.settings + found.data)]
 
     def list_sources(self) -> list[str]:
         return list(map(_shorten, self._plan.script_files.sources))

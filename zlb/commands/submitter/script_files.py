@@ -1,9 +1,9 @@
 """The files that a command and its scripts refer to, so that a checkpoint notices an edit to one of them.
 
-zlb cannot see what another program opens, so it reads the command as text. A script or configuration file counts if
-the text has its name. A module counts if it is in a line that imports, or follows `-m`. A build file counts if the text
-names its tool. Each source file that counts is read in turn. Files are looked for in every directory that any of these
-texts names, whether after `cd`, in `PYTHONPATH` or in code. A needless match only costs an `--if-changed`.
+zlb cannot see what another program opens, so it reads the command as text. A file counts if the text has its name.
+A module counts if it is in a line that imports, or follows `-m`. A build file counts if the text names its tool.
+Each source file that counts is read in turn. Files are looked for in every directory that any of these texts names,
+whether after `cd`, in `PYTHONPATH` or in code. A needless match only costs an `--if-changed`.
 
 The search stays in the working directory. Of a script elsewhere, only its own directory is listed. Add no patterns:
 `--project` sends and compares everything.
@@ -54,6 +54,8 @@ class ScriptFiles(NamedTuple):
     sources: list[str]
     settings: list[str]
     """Configuration files. Unlike sources, the commands themselves may write them."""
+    data: list[str]
+    """Any other file whose name is in a source, such as a table. The commands may write these too."""
 
 
 def find_script_files(command: str, scripts: Iterable[str], folders: list[str]) -> ScriptFiles:
@@ -63,7 +65,7 @@ def find_script_files(command: str, scripts: Iterable[str], folders: list[str]) 
     search.read_text(os.fsencode(command))
     for path in seen:
         search.read_source(path)
-    found = ScriptFiles([], [])
+    found = ScriptFiles([], [], [])
     while paths := set(map(os.path.realpath, search.list_files())) - seen:
         seen |= paths
         for path in sorted(paths):
@@ -72,6 +74,7 @@ def find_script_files(command: str, scripts: Iterable[str], folders: list[str]) 
             else:
                 found.sources.append(path)
                 search.read_source(path)
+    found.data.extend(sorted(set(map(os.path.realpath, search.list_named_by_sources())) - seen))
     return found
 
 
@@ -84,6 +87,8 @@ class _NameSearch:
         self._entries: dict[str, set[str]] = {}
         """The listing of each directory, by its real path."""
         self._names: set[str] = set()
+        self._source_names: set[str] = set()
+        """Those of `_names` that are not only in the command line, whose own words `plan.py` looks at."""
         self._modules: set[str] = set()
         self._sourced: set[str] = set()
         """The files that a shell or a build tool reads as code, whatever their suffix."""
@@ -112,6 +117,8 @@ class _NameSearch:
         modules = re.findall(r"\w+", b" ".join(imports).decode(errors="replace"))
         text = code.decode(errors="replace")
         self._names.update(_NAME.findall(text), modules, (f"{module}.py" for module in modules))
+        if folder:
+            self._source_names.update(_NAME.findall(text))
         self._modules.update(modules)
         self._sourced.update(_SOURCED.findall(text))
         if is_python:
@@ -150,6 +157,11 @@ class _NameSearch:
                         yield path
                 elif added := self._add_folder(path):
                     folders.append(added)
+
+    def list_named_by_sources(self) -> Iterator[str]:
+        for folder, entries in self._entries.items():
+            paths = (os.path.join(folder, name) for name in entries & self._source_names)
+            yield from filter(os.path.isfile, paths)
 
     def _counts(self, name: str, path: str) -> bool:
         if name.endswith(".ts"):  # TypeScript, or a video
