@@ -37,6 +37,14 @@ def detach(desk, *words):
     return job, JobFolder.locate(desk.state_dir, job)
 
 
+def test_a_checkpoint_stands_for_the_job_that_is_to_fill_it(desk):
+    job, _ = detach(desk, "--checkpoint", "k.db", "sleep", ":::", "600")
+    assert job in desk("cancel", "k.db", "--json").out
+    desk("wait", job, code=130)
+    assert desk.status(job)["status"] == "cancelled"
+    assert "name the job instead" in desk("forget", "k.db", code=2).err
+
+
 def test_retry_runs_only_the_failed_items_and_the_checkpoint_gets_all(desk, tmp_path):
     for name in "abc":
         Path(name).write_text(name)

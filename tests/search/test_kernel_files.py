@@ -121,10 +121,18 @@ def test_a_checkpoint_notices_edits_of_the_file(search, tmp_path) -> None:
     assert search(nothing, *arguments).code == 0
     assert "before a change" not in search(nothing, *arguments).err
     assert "before a change to" in search(ONE, *arguments).err
-    assert "change to the kernel's function" in search(ONE.replace("==", ">"), *arguments).err
+    assert "the kernel. Pass" in search(ONE.replace("==", ">"), *arguments).err
     restarted = search(ONE.replace("==", ">"), *arguments, "--if-changed=restart")
     assert (restarted.code, len(restarted.out.splitlines())) == (0, 192)
     assert "needs --checkpoint" in search(ONE, "--if-changed=reuse").err
+
+
+def test_a_comment_in_a_kernel_is_no_change_but_the_type_of_a_parameter_is(search, tmp_path) -> None:
+    source = "import zlb\n@zlb.kernel\ndef k(n: int, word: str) -> bool:\n    return n == len(repr(word))\n"
+    arguments = "--range=:10", "--all", "--param=word=a", f"--checkpoint={tmp_path / 'saved'}"
+    assert search(source, *arguments).integers == [3]
+    assert search(source.replace("))", "))  # with its quotes"), *arguments).integers == [3]
+    assert "before a change to" in search(source.replace("word: str", "word: bytes"), *arguments).err
 
 
 def test_a_file_may_have_a_kernel_of_words(submit, tmp_path) -> None:

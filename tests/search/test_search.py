@@ -1,6 +1,7 @@
 """Searches from Python: here, on peers, and at trackers, where they outlive the program."""
 
 import asyncio
+import hashlib
 import re
 import subprocess
 import sys
@@ -59,6 +60,12 @@ def test_hits_are_told_as_they_come_and_a_job_can_be_awaited(grid):
     came, result = asyncio.run(search())
     assert sorted(came) == [hit.n for hit in result]
     assert len(result) > 3
+
+
+def test_a_prefix_and_a_suffix_may_be_text(grid):
+    wanted = hashlib.md5("é7 z".encode()).digest()
+    (hit,) = grid.search("md5", range(10), prefix="é", suffix=" z", digests=[wanted]).result(DEADLINE_S)
+    assert hit.n == 7
 
 
 def test_a_job_can_be_cancelled_and_limited_in_time(grid):

@@ -10,7 +10,7 @@ from zlb.kernels.hashes.puzzles.masks import MASK_MARK
 
 
 def normalize_params(kernel: Kernel, given: Mapping[str, object]) -> dict[str, object]:
-    """A `mask` becomes an encoding, and `digests` a sorted list of different bytes. Raise `KernelError`."""
+    """A `mask` becomes an encoding, a text bytes, and `digests` a sorted list without repeats. Raise `KernelError`."""
     params = dict(given)
     if not isinstance(kernel, HashKernel):
         return params
@@ -21,6 +21,9 @@ def normalize_params(kernel: Kernel, given: Mapping[str, object]) -> dict[str, o
         if "encoding" in params:
             raise KernelError("a mask and an encoding cannot be combined")
         params["encoding"] = MASK_MARK + mask
+    for key in ("prefix", "suffix"):
+        if isinstance(text := params.get(key), str):
+            params[key] = text.encode()
     digests = params.get("digests")
     if isinstance(digests, Iterable) and not isinstance(digests, str | bytes):
         params["digests"] = sorted(set(map(_read_digest, digests)))

@@ -247,7 +247,7 @@ class Catalog:
     def _open_checkpoint(self, path: Path, purpose: Purpose) -> RunHandle:
         from zlb.jobs.submitter.collected import find_uncollected
 
-        if purpose not in (*choice.READING, "retry"):
+        if purpose == "forget":  # it would seem to delete the file
             raise ZlbError(f"name the job instead of its checkpoint; see zlb status {path}", ExitCode.USAGE)
         jobs = list_jobs_of(self._state_dir, path)
         if purpose == "collect" and jobs and jobs[-1].is_collected_here():  # it prints the output again
