@@ -3,7 +3,9 @@
 import importlib
 import json
 import logging
+import random
 import sys
+import warnings
 
 import pytest
 
@@ -135,3 +137,76 @@ def test_rcparams_travel_but_import_nothing(grid):
         matplotlib.rcParams["font.serif"].insert(0, "B")
         assert grid.submit(read).result() == (30, "B")
     assert grid.submit(read).result() == default
+
+
+def make_warning_call():
+    def call(category, text):
+        try:
+            warnings.warn(text, category, stacklevel=1)
+        except category:
+            return "raised"
+        return "passed"
+
+    return call
+
+
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
+def test_a_warning_is_an_error_exactly_if_it_is_in_the_program(grid, seed):
+    numpy = pytest.importorskip("numpy")
+
+    class OwnWarning(UserWarning):
+        pass
+
+    rng = random.Random(seed)
+    call = make_warning_call()
+    categories = [Warning, UserWarning, DeprecationWarning, RuntimeWarning, numpy.exceptions.RankWarning]
+    rows = [(category, text) for category in (*categories, OwnWarning) for text in ("one", "two")]
+    for _ in range(8):
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            for _ in range(rng.randrange(4)):
+                warnings.filterwarnings(
+                    rng.choice(["error", "ignore"]), rng.choice(["", "ON"]), rng.choice(categories)
+                )
+            assert list(grid.map(call, *zip(*rows, strict=True))) == [call(*row) for row in rows]
+
+
+def test_the_filters_of_an_initializer_come_first():
+    with zlb.Grid(1, initializer=warnings.simplefilter, initargs=["ignore", UserWarning]) as grid:
+        results = grid.map(
+            make_warning_call(), [UserWarning, RuntimeWarning, UserWarning], "abc", chunksize=1
+        )
+        assert list(results) == ["passed", "raised", "passed"]  # pytest makes all warnings errors
+
+
+def test_a_module_that_warns_at_its_import_still_loads(import_module):
+    with warnings.catch_warnings(action="ignore"):
+        module = import_module(
+            "import warnings\nwarnings.warn('old', DeprecationWarning)\ndef call(): return 1"
+        )
+    with zlb.Grid(1) as grid:
+        assert grid.submit(module.call).result() == 1
+
+
+@pytest.mark.slow
+def test_the_options_of_numpy_and_pandas_travel_but_import_nothing(grid):
+    numpy = pytest.importorskip("numpy")
+    pandas = pytest.importorskip("pandas")
+
+    def show():
+        import numpy
+        import pandas
+
+        return str(numpy.array([1 / 3])), str(pandas.Series([1 / 3]))
+
+    default = show()
+    with (
+        numpy.printoptions(precision=2, formatter={"int": lambda _: ""}),
+        pandas.option_context("display.precision", 3),
+    ):
+        assert not grid.submit(lambda: {"numpy", "pandas"} & sys.modules.keys()).result()
+        assert grid.submit(show).result() == show() != default
+        pandas.set_option("display.precision", 1)
+        assert grid.submit(show).result() == show()
+    assert grid.submit(show).result() == default

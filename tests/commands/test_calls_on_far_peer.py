@@ -54,3 +54,51 @@ def test_a_file_of_an_import_counts_only_if_a_call_changes_it(far, monkeypatch, 
         with pytest.raises(OSError, match="such as started, would be discarded"):
             grid.submit(use, "called", *inputs).result()
         assert grid.submit(use, "", *inputs).result() == ""
+
+
+def make_search(way):
+    def search(directory):
+        import glob
+
+        if way == "glob":
+            return glob.glob(f"{directory}/*.txt")
+        if way == "walk":
+            return list(os.walk(directory))
+        return list(Path(directory).rglob("*.txt"))
+
+    return search
+
+
+@pytest.mark.parametrize("way", ["glob", "walk", "pathlib"])
+@pytest.mark.parametrize("spell", [str, os.path.abspath], ids=["relative", "absolute"])
+def test_a_call_fails_if_it_searches_a_directory_that_only_the_program_has(far, way, spell):
+    write("raw/a.txt")
+    with (
+        zlb.Grid(far.endpoint) as grid,
+        pytest.raises(zlb.JobFailed, match="raw, which exists here but not there"),
+    ):
+        grid.submit(make_search(way), spell("raw")).result()
+
+
+def test_other_searches_in_vain_are_no_failure(far, monkeypatch):
+    def make_own(directory):
+        found = list(os.walk(directory))
+        os.mkdir(directory)
+        return found
+
+    def use_module():
+        import listing_module
+
+        return listing_module.FILES is not None
+
+    write("raw/a.txt")
+    write(".cache/a.txt")
+    write("scratch/a.txt")
+    os.mkdir("empty")
+    Path("listing_module.py").write_text("import glob\nFILES = glob.glob('raw/*')")
+    monkeypatch.syspath_prepend(os.getcwd())
+    with zlb.Grid(far.endpoint) as grid:
+        assert list(grid.map(make_search("glob"), ["nowhere", "empty", ".cache", "/usr/nothing"])) == [[]] * 4
+        assert grid.submit(make_own, "scratch").result() == []
+        assert grid.submit(use_module).result()
+        assert grid.submit(make_search("walk"), zlb.File("raw")).result()

@@ -43,7 +43,10 @@ class _KernelWalk(ValueWalk):
 def digest_parts(kernel: object) -> dict[str, str]:
     is_installed = not is_own(kernel.__module__)  # the walk then knows it only by its name
     version = identify_version(kernel) if is_installed else NOT_INSTALLED
-    return {INSTALLED: version} | _walk_code(getattr(kernel, "function", kernel))
+    parts = {INSTALLED: version} | _walk_code(getattr(kernel, "function", kernel))
+    if types := getattr(kernel, "parameter_types", None):  # they decide whether a text arrives as bytes
+        parts["the types of the kernel's parameters"] = repr(types)
+    return parts
 
 
 def watch_files(parts: Iterable[str]) -> Callable[[], list[str]]:

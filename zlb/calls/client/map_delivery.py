@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from concurrent.futures import CancelledError
 from typing import Any, NamedTuple
 
-from zlb.calls.packing.pickled_calls import unpack_results
+from zlb.calls.packing.pickled_calls import unpack_with_notices
 from zlb.protocols.calls.attempts import AttemptRecord
 from zlb.store.blobs import Blob
 
@@ -17,6 +17,8 @@ class Unpacked(NamedTuple):
     values: list[Any]
     errors: dict[int, BaseException]
     size: int = 0
+    notices: Sequence[tuple[str, str]] = ()
+    """The worker's, which have been relayed."""
 
 
 class MapDelivery(NamedTuple):
@@ -67,10 +69,10 @@ class MapDelivery(NamedTuple):
             error = self.results
         else:
             try:
-                values, errors = unpack_results(self.results, self.where, warns)
+                values, errors, notices = unpack_with_notices(self.results, self.where, warns)
             except (Exception, SystemExit) as raised:  # noqa: BLE001 - unpickling imports modules
                 errors = {-1: raised}
             if -1 not in errors:
-                return Unpacked(values, errors, self.size)
+                return Unpacked(values, errors, self.size, notices)
             error = errors[-1]
         return Unpacked([None] * self.calls, dict.fromkeys(range(self.calls), error))

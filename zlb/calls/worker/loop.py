@@ -225,7 +225,11 @@ class WorkerLoop:
                 self._accept_files()
             call = partial(function, **keywords) if keywords else function
             call = self._guard(call, len(rows), memory)
-            results.flags = self._call_each(call, rows, values, results.errors)
+            if self._program.surrounds_calls:
+                with self._program.around_calls(values, results.errors):
+                    results.flags = self._call_each(call, rows, values, results.errors)
+            else:
+                results.flags = self._call_each(call, rows, values, results.errors)
             self._children.hold()
             self._is_interruptible = False
             self._refuse_differences(results, len(values))
@@ -368,7 +372,8 @@ class WorkerLoop:
             self._own_files |= list_writing() - open_before
         self._program.apply_variables()
         random_states = generator_draws.read_library_states() if initializer else {}
-        self._loader.initialize(initializer)
+        with self._program.filters.noting():
+            self._loader.initialize(initializer)
         if initializer and not self._is_ready:
             generator_draws.watch_libraries("the initializer", random_states)
         self._program.note_set_up(settings, replacements)

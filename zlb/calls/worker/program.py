@@ -9,7 +9,7 @@ import os
 import pickle
 import stat
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence, Sized
 from contextlib import AbstractContextManager, chdir, contextmanager, nullcontext, suppress
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -20,10 +20,11 @@ from zlb.calls.exchange.results import REPORT_MARK
 from zlb.calls.program.common.import_hooks import baseline_finder
 from zlb.calls.program.common.imports import IMPORTED, ProgramFinder, describe_platform
 from zlb.calls.program.common.module_variables import ModuleChanges, shared_objects
-from zlb.calls.program.common.numeric_settings import apply_settings
+from zlb.calls.program.common.numeric_settings import LAZY_LIBRARIES, apply_settings, apply_waiting
 from zlb.calls.program.common.plot_settings import PlotSettingsWriter
 from zlb.calls.program.common.process_settings import Settings
 from zlb.calls.program.common.reports import ValueReporter
+from zlb.calls.program.common.warning_filters import CallFilters
 from zlb.calls.worker.environment import HomeEnvironment, set_zone
 from zlb.calls.worker.generator_draws import generator_draws
 from zlb.calls.worker.module_changes import ModuleVariables
@@ -37,6 +38,7 @@ from zlb.workspace.notices import notices, result_format
 
 if TYPE_CHECKING:
     from zlb.calls.exchange.log_records import LogForwarder
+    from zlb.calls.program.common.read_reports import ReadReporter
     from zlb.calls.worker.activation import ItemEnvironment
     from zlb.calls.worker.left_state import LeftState
     from zlb.workspace.directory.left_files import LeftFiles
@@ -87,7 +89,8 @@ class WorkerProgram:
         self.batch_ns = 0
         self._project: ProjectPaths | None = None
         """Set once the settings were applied in a project's copy."""
-        libraries = dict.fromkeys(("logging", "matplotlib", "multiprocessing"), self._import_library)
+        names = "logging", "matplotlib", "multiprocessing", *LAZY_LIBRARIES
+        libraries = dict.fromkeys(names, self._import_library)
         self._finder = ProgramFinder(self._modules, self._is_in_copy, self._import_watched, libraries)
         self._variables = ModuleVariables()
         self._changes: ModuleChanges = {}, ()
@@ -110,6 +113,9 @@ class WorkerProgram:
         self.observer: PathObserver | None = None
         self._report_paths_to = ""
         self.left_files: LeftFiles | None = None
+        self._reads: ReadReporter | None = None
+        self._observes_listings = False
+        self.filters = CallFilters()
         stop_search_below(os.path.dirname(scratch))
 
     def _is_in_copy(self, path: str) -> bool:
@@ -222,6 +228,28 @@ class WorkerProgram:
         for name in self._finder.own & sys.modules.keys():  # it may have been imported before it was sent
             self._finder.check_origin(name, getattr(sys.modules[name], "__file__", None) or self._modules)
         self._changes = settings.variables
+        self.filters.wanted = settings.warning_filters
+        if settings.reports_reads and not (self._reads or settings.returns_data):
+            from zlb.calls.program.common.read_reports import ReadReporter
+
+            self._reads = ReadReporter(self._scratch)
+
+    @property
+    def surrounds_calls(self) -> bool:
+        """Whether `around_calls` does anything. Most batches save its time."""
+        return bool(self.filters.wanted or self._reads)
+
+    @contextmanager
+    def around_calls(self, values: Sized, failed: Container[int]) -> Iterator[None]:
+        """Surround the calls of a batch, which fill `values` and `failed`."""
+        if self._reads:
+            self._reads.begin(values)
+        try:
+            with self.filters.applying() if self.filters.wanted else nullcontext():
+                yield
+        finally:
+            if self._reads:
+                self._reads.report(failed)
 
     def _is_same_machine(self, settings: Settings) -> bool:
         return not self._is_confined and (is_at_home() or settings.machine == identify_machine())
@@ -249,6 +277,11 @@ class WorkerProgram:
             from zlb.workspace.directory.left_files import LeftFiles
 
             self.left_files = LeftFiles(settings.own_directories, self._scratch)
+        if settings.reports_listings and not self._observes_listings:
+            from zlb.calls.program.common.listing_reports import ObservedScandir
+
+            self._observes_listings = True
+            ObservedScandir(self._reporter.send).install()
 
     def _plan_environment(self, fields: Mapping[str, Any]) -> None:
         from zlb.calls.exchange.virtual_environment import Activation
@@ -285,6 +318,7 @@ class WorkerProgram:
     @contextmanager
     def _import_library(self, module: ModuleType) -> Iterator[None]:
         yield
+        apply_waiting(module)
         self._configure_libraries()
 
     @contextmanager

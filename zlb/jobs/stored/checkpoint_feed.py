@@ -16,6 +16,7 @@ from zlb.jobs.stored.formats import DeliveredFiles, KeptResults, SubmittedItem
 from zlb.jobs.stored.result_reader import KeptResultReader
 from zlb.maps.checkpoint.code_versions import BASELINE, RESTART, CodeVersion
 from zlb.maps.checkpoint.journal_tables import JournalWriter, NewAttempt
+from zlb.maps.checkpoint.read_files import ReadFiles
 from zlb.maps.checkpoint.result_keys import make_rows
 from zlb.maps.checkpoint.saved_deliveries import add_delivery
 from zlb.maps.checkpoint.store import CheckpointDatabase, NewRow
@@ -48,6 +49,7 @@ class CheckpointFeed:
         self._journal = JournalWriter(job)
         self._written: set[str] = set()
         """The names of the outputs since the last commit."""
+        self._reads = ReadFiles(reader.destination.directory, reader.destination.began_wall_ns)
         self._store = CheckpointDatabase(path)
         try:
             self._version = self._find_version(CodeVersion.decode(0, reader.destination.version))
@@ -90,6 +92,7 @@ class CheckpointFeed:
         classes = script_classes.list_loaded(self._reader.destination.classes)
         names = [output.name for output in delivered.outputs]
         keys = {number: item.key if item else None for number, item in zip(kept.numbers, items, strict=True)}
+        self._reads.note(unpacked, keys.values())
         by_number = make_rows(keys, unpacked, classes, names)
         rows = list(by_number.values())
         attempts = []
@@ -138,6 +141,7 @@ class CheckpointFeed:
             version.inputs |= {VARIABLE + name: [DIFFERED] for name in reports.differing}
             version.inputs |= describe_warning(reports)
             version.inputs |= describe_reported(reports.sources, version.inputs)
+        self._reads.add_to(version.inputs)
         exempt_outputs(version.inputs, self._reader.destination.directory, self._written)
         self._written.clear()
         self._store.write_version(version)

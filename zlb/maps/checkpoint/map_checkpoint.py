@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import os
+import time
 from collections.abc import Sequence
 from functools import cached_property
 from pathlib import Path
@@ -22,6 +23,7 @@ from zlb.maps.checkpoint.code_versions import CodeChanged, CurrentCode
 from zlb.maps.checkpoint.journal_tables import JournalWriter
 from zlb.maps.checkpoint.map_keys import COMMON_FILES, MapCode, MapKeys, Row
 from zlb.maps.checkpoint.own_outputs import omit_own_outputs, select_patterns
+from zlb.maps.checkpoint.read_files import ReadFiles
 from zlb.maps.checkpoint.result_keys import make_rows
 from zlb.maps.checkpoint.saved_deliveries import add_delivery, add_job
 from zlb.maps.checkpoint.store import CheckpointDatabase, StoredRow
@@ -68,6 +70,9 @@ class MapCheckpoint(MapKeys, ResultWriter):
         """Whether an item runs that may have run before under another key."""
         self._is_handed_over = False
         self._warned: set[str] = set()
+        self._reads = ReadFiles(self._directory, time.time_ns())
+        if code.program and code.watches_reads:
+            code.program.observe_reads()
         self._recorder: Recorder | None = None
         self._uncommitted: list[int] = []
         """The positions in its record of the deliveries that the open transaction has."""
@@ -297,12 +302,13 @@ class MapCheckpoint(MapKeys, ResultWriter):
         if self._recorder and self._uncommitted:
             self._recorder.flush()
         sync_outputs(self._directory, outputs)
-        if (
-            self._inputs
-            and (has_results or is_last)
-            and self._inputs.update(self.version.inputs, has_results)
-        ):
-            self._store.write_version(self.version)
+        if self._inputs and (has_results or is_last):
+            records = self.version.inputs
+            has_changed = self._inputs.update(records, has_results)
+            has_changed |= self._reads.add_to(records)
+            has_changed |= is_last and self._reads.exempt_written(records)
+            if has_changed:
+                self._store.write_version(self.version)
         has_news = self.journal is not None and self.journal.has_news
         if self.journal and has_news:
             with self._store.writing() as db:
@@ -327,6 +333,8 @@ class MapCheckpoint(MapKeys, ResultWriter):
             if self._baseline:
                 self._baseline.note_delivery(written, described)
             keys = {number: self.take_key(number) for number in range(first, first + delivery.calls)}
+            if self._inputs:
+                self._reads.note(unpacked, keys.values())
             results = list(make_rows(keys, unpacked, self.local_classes, outputs).values())
             size = sum(len(row.data) for row in results)
             if written.receipt and size > SMALL_RESULT_BYTES:

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import logging
 import os
-import pickle
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.calls.client.options import Options
-from zlb.calls.program.common.numeric_settings import affects_results, capture_settings
+from zlb.calls.program.common.numeric_settings import capture_settings, select_recorded
 from zlb.calls.program.submitter.digests import FUNCTION, RowDigest
 from zlb.calls.program.submitter.program_tracker import ProgramTracker
 from zlb.drivers.system.this_process import DirectoryReader
@@ -66,7 +65,7 @@ def list_code(function: object, options: Options, program: ProgramTracker) -> di
         COMMON_FILES: program.files.files if program.files else [],
         "env": program.env.read(),
         "the outputs": set(options.outputs),
-        "the numeric settings": pickle.loads(settings) if affects_results(settings) else {},
+        "the numeric settings": select_recorded(settings),
     }
 
 
@@ -81,6 +80,11 @@ class MapCode(NamedTuple):
     """If it is given, its libraries, files and environment are compared too."""
     key: Callable[..., object] | None = None
     project: ProjectFiles | None = None
+
+    @property
+    def watches_reads(self) -> bool:
+        """Whether the files that calls read are compared. Those of commands cannot be seen."""
+        return self.program is not None and self.version is None
 
 
 class MapKeys:

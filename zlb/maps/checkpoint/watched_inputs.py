@@ -50,6 +50,8 @@ WARNING = "the warning"
 DIFFERED = "differed in a worker"
 APPEARED = "appeared"
 """Ends the record of a file that the first results were computed without. It may be the program's own summary."""
+READ = "read"
+"""Ends the record of a file that calls were seen to read. See `read_files.py`."""
 ITEM_TEXTS_MAX = 1024
 _OWN_DEPENDENCIES = WORKER_PACKAGES | {"pyzmq", "cryptography", "click", "rich"}
 _recall_modules = cache(list_modules)
@@ -81,7 +83,7 @@ def select_inputs(variables: Iterable[str]) -> list[str]:
     return [name for name in list(variables) if not belongs_to_host(name)]
 
 
-def _find_file(path: str) -> os.stat_result | None:
+def find_file(path: str) -> os.stat_result | None:
     """Return the status of a regular file, and None for any other text."""
     with suppress(OSError, ValueError):
         if stat.S_ISREG((status := fresh_stat(path)).st_mode):
@@ -90,7 +92,7 @@ def _find_file(path: str) -> os.stat_result | None:
 
 
 def find_signature(path: str) -> Signature | None:
-    status = _find_file(path)
+    status = find_file(path)
     return sign_copy(status) if status else None
 
 
@@ -99,7 +101,7 @@ def _describe_file(path: str) -> list[str]:
 
     A small file has no signature if that could miss a write, so it is read again. A large one is never read.
     """
-    if not (status := _find_file(path)):
+    if not (status := find_file(path)):
         return []
     with suppress(OSError):
         is_lasting = secure_path(path, status) is SignatureTrust.LASTING
@@ -108,8 +110,13 @@ def _describe_file(path: str) -> list[str]:
     return [format_copy(status), format_copy(status)]
 
 
+def describe_read(path: str) -> list[str]:
+    record = _describe_file(path)
+    return record and [*record, READ]
+
+
 def _has_changed(path: str, record: Sequence[str]) -> bool:
-    status = _find_file(path)
+    status = find_file(path)
     if status is None or (format_file(status) == record[0] and not is_in_memory(status)):
         return False
     return _describe_file(path)[1:] not in ([], [record[1]])
@@ -180,7 +187,7 @@ class WatchedInputs:
         self._walk = walk
         self._reports = reports
         self._modules = {name.partition(".")[0] for name in walk.modules if isinstance(name, str)}
-        named = {text: os.path.abspath(text) for text in walk.texts if _find_file(text)}
+        named = {text: os.path.abspath(text) for text in walk.texts if find_file(text)}
         package_files = dict(_list_package_files(walk))
         self._importable = {FILE + name for name in package_files if name.endswith(".py")}
         self._code_files = {FILE + name for name in (*package_files, *sources)}
@@ -232,7 +239,8 @@ class WatchedInputs:
         changes.others.extend(differing)
         if accepts:
             for name in changes.used + changes.others:
-                del records[name]
+                if READ in records.pop(name):  # no call may read it again
+                    records[name] = describe_read(name.removeprefix(FILE))
         elif changes.others:
             self._edited = list(edited)
             text = "reusing %s, although its results were computed with another state of %s. %s"
@@ -293,6 +301,8 @@ class WatchedInputs:
             return self._requirements != record[0]
         if name.startswith(ENVIRONMENT):
             return digest_text(os.environ.get(name.removeprefix(ENVIRONMENT))) != record[0]
+        if name.startswith(FILE) and READ in record:
+            return _has_changed(name.removeprefix(FILE), record)
         if name.startswith(FILE):
             return name in self._files and _has_changed(self._files[name], record)
         current = packages.get(name, [])

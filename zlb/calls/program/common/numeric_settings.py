@@ -9,11 +9,11 @@ from __future__ import annotations
 import pickle
 import sys
 from collections.abc import Callable
-from functools import cache
+from functools import cache, reduce
 from importlib import import_module
 from itertools import compress
-from operator import attrgetter
-from types import SimpleNamespace
+from operator import attrgetter, getitem
+from types import ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
 Values = dict[str, Any]
@@ -86,11 +86,53 @@ def _write_numpy(numpy: Any, values: Values) -> None:
     numpy.seterr(**{error: "warn" if mode in ("call", "log") else mode for error, mode in values.items()})
 
 
+def _select_plain(values: Values) -> Values:
+    """A function, such as a formatter, stays in the submitter."""
+    return {name: value if type(value) in _PLAIN else None for name, value in values.items()}
+
+
+def _read_pandas(pandas: Any) -> Values:
+    return _select_plain(
+        {name: reduce(getitem, path, tree) for name, tree, path in _list_pandas_options(pandas)}
+    )
+
+
+@cache
+def _list_pandas_options(pandas: Any) -> list[tuple[str, Values, list[str]]]:
+    """`get_option` is too slow for every `submit`. A plotting backend would have to be installed in the worker."""
+    config = pandas._config.config
+    names = config._registered_options.keys() - config._deprecated_options.keys() - {"plotting.backend"}
+    return [(name, config._global_config, name.split(".")) for name in sorted(names)]
+
+
+@cache
+def _list_pandas_defaults(pandas: Any) -> Values:
+    options = pandas._config.config._registered_options
+    return _select_plain({name: options[name].defval for name, _, _ in _list_pandas_options(pandas)})
+
+
+@cache
+def _build_default_tree(pandas: Any) -> Values:
+    tree: Values = {}
+    for name, option in pandas._config.config._registered_options.items():
+        *groups, last = name.split(".")
+        reduce(lambda group, key: group.setdefault(key, {}), groups, tree)[last] = option.defval
+    return tree
+
+
+def _write_pandas(pandas: Any, values: Values) -> None:
+    for name, value in values.items():
+        pandas.set_option(name, value)
+
+
 def _write_jax(jax: Any, values: Values) -> None:
     for name, value in values.items():
         jax.config.update(name, value)
 
 
+_PLAIN = frozenset((bool, int, float, str))
+_PRINTING = {"edgeitems": 3, "threshold": 1000, "floatmode": "maxprec", "precision": 8, "suppress": False}
+_PRINTING |= {"linewidth": 75, "nanstr": "nan", "infstr": "inf", "sign": "-", "legacy": False}
 _DECIMAL = {"prec": 28, "rounding": "ROUND_HALF_EVEN", "Emin": -999_999, "Emax": 999_999, "clamp": 0}
 _get_decimal = attrgetter("capitals", *_DECIMAL)
 _TRAPS = dict.fromkeys(("Clamped", "FloatOperation", "Inexact", "Rounded", "Subnormal", "Underflow"), False)
@@ -108,6 +150,20 @@ _LIBRARIES: dict[tuple[str, str], _LibrarySettings] = {
         lambda numpy: numpy.geterr(),
         _write_numpy,
         lambda _: {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"},
+    ),
+    ("numpy", "printing"): _LibrarySettings(
+        lambda numpy: {
+            name: value for name, value in numpy.get_printoptions().items() if type(value) in _PLAIN
+        },
+        lambda numpy, values: numpy.set_printoptions(**values),
+        lambda _: _PRINTING,
+        lambda numpy: _PRINTING.items() <= numpy.get_printoptions().items(),
+    ),
+    ("pandas", "options"): _LibrarySettings(
+        _read_pandas,
+        _write_pandas,
+        _list_pandas_defaults,
+        lambda pandas: pandas._config.config._global_config == _build_default_tree(pandas),
     ),
     ("mpmath", "mp"): _attributes(lambda mpmath: mpmath.mp, prec=53, rounding="n", trap_complex=False),
     ("mpmath", "iv"): _attributes(lambda mpmath: mpmath.iv, prec=53),
@@ -129,12 +185,18 @@ _LIBRARIES: dict[tuple[str, str], _LibrarySettings] = {
     )._replace(write=_write_jax),
 }
 """By module and a label. Both are sent to peers, so they must not change."""
+_DISPLAY = ("numpy", "printing"), ("pandas", "options")
+"""Most programs set these only for their own output. So a worker imports no library for them, and a checkpoint does not
+compare them."""
+LAZY_LIBRARIES = [name for name, _ in _DISPLAY]
 _ALL = list(_LIBRARIES.items()), [name for name, _ in _LIBRARIES]
 _THIRD_PARTY = _ALL[0][3:], _ALL[1][3:]
 """Entries of `_LIBRARIES`, and the module of each."""
 
 _overwritten: dict[tuple[str, str], Values] = {}
 """In a worker: its own values of the settings that a submitter has changed."""
+_waiting: dict[tuple[str, str], Values] = {}
+"""In a worker: the settings of `_DISPLAY` whose library has not been imported yet."""
 
 
 def capture_settings() -> bytes:
@@ -157,25 +219,46 @@ def capture_settings() -> bytes:
 
 
 def affects_results(packed: bytes) -> bool:
-    """Return whether captured settings do more than turn warnings on or off."""
-    changed = pickle.loads(packed) if packed else {}
-    return "raise" in changed.pop(("numpy", "errors"), {}).values() or bool(changed)
+    return bool(select_recorded(packed))
+
+
+def select_recorded(packed: bytes) -> dict[tuple[str, str], Values]:
+    """Return the captured settings that a checkpoint compares: none if they only turn warnings on or off."""
+    captured = pickle.loads(packed) if packed else {}
+    changed = {key: values for key, values in captured.items() if key not in _DISPLAY}
+    has_errors = "raise" in changed.get(("numpy", "errors"), {}).values()
+    return changed if has_errors or changed.keys() - {("numpy", "errors")} else {}
 
 
 def apply_settings(packed: bytes) -> None:
     """Adopt captured settings in the calling thread, and undo those of earlier calls."""
     wanted = pickle.loads(packed) if packed else {}
-    for key, library in _LIBRARIES.items():
+    _waiting.clear()
+    for key in _LIBRARIES:
         if not (values := _overwritten.get(key, {}) | wanted.get(key, {})):
+            continue
+        if key in _DISPLAY and key[0] not in sys.modules:
+            _waiting[key] = values
             continue
         try:
             module = import_module(key[0])
         except ImportError:  # then no call can depend on it
             continue
-        current = library.read(module)
-        if changes := {name: value for name, value in _subtract(values, current).items() if name in current}:
-            _overwritten[key] = {name: current[name] for name in changes} | _overwritten.get(key, {})
-            library.write(module, changes)
+        _write_changes(key, module, values)
+
+
+def apply_waiting(module: ModuleType) -> None:
+    """Call this when one of `LAZY_LIBRARIES` has been imported."""
+    for key in [key for key in _waiting if sys.modules.get(key[0]) is module]:
+        _write_changes(key, module, _waiting.pop(key))
+
+
+def _write_changes(key: tuple[str, str], module: ModuleType, values: Values) -> None:
+    library = _LIBRARIES[key]
+    current = library.read(module)
+    if changes := {name: value for name, value in _subtract(values, current).items() if name in current}:
+        _overwritten[key] = {name: current[name] for name in changes} | _overwritten.get(key, {})
+        library.write(module, changes)
 
 
 def _subtract(values: Values, others: Values) -> Values:

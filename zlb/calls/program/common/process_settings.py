@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from zlb.calls.program.common.module_variables import ModuleChanges
+from zlb.calls.program.common.warning_filters import Filter
 
 EnvironmentChanges = Mapping[str, tuple[str | None, str | None]]
 """Each variable's value at the program's first call, and now. None means that it is not set."""
@@ -72,3 +73,8 @@ class Settings(NamedTuple):
     """The program's `TZ`, for other workers. Volunteers get it only by `env=`."""
     unsent_variables: frozenset[str] = frozenset()
     """For other workers: `digest_name` of each environment variable that calls may miss, as it is not sent."""
+    reports_reads: bool = False
+    """Whether the program has a checkpoint. See `read_reports.py`."""
+    reports_listings: bool = False
+    """For Python functions on trusted machines, without a project. See `listing_reports.py`."""
+    warning_filters: Sequence[Filter] = ()

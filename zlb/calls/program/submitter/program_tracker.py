@@ -35,6 +35,7 @@ from zlb.calls.program.common.module_variables import ModuleChanges, Place
 from zlb.calls.program.common.numeric_settings import affects_results, capture_settings
 from zlb.calls.program.common.plot_settings import PlotSettingsReader
 from zlb.calls.program.common.process_settings import Settings
+from zlb.calls.program.common.warning_filters import capture_filters
 from zlb.calls.program.submitter.environment import NamedVariables, ProgramEnvironment, Values
 from zlb.calls.program.submitter.late_imports import LateImports
 from zlb.calls.program.submitter.no_modules import NoModules
@@ -249,6 +250,7 @@ class _SettingsTracker:
             variables,
             capture_levels(),
             self._plots.read(),
+            capture_filters() if self._env.has_user_objects else (),
         )
         if state == self._state:
             return False
@@ -268,7 +270,7 @@ class _SettingsTracker:
 
     def describe(self, is_remote: bool) -> Settings:
         """Return the settings as of the latest `read_state`."""
-        machine, directory, argv, limit, numeric, variables, log_levels, plots = self._state
+        machine, directory, argv, limit, numeric, variables, log_levels, plots, filters = self._state
         settings = Settings(machine, directory, self._path, argv, limit, numeric, BATCH_NS_MAX)
         if self._env.has_volunteers and self._env.has_user_objects and is_remote:
             settings = settings._replace(regional_variables=self._env.offer_regional())
@@ -281,6 +283,7 @@ class _SettingsTracker:
             versions=self._versions,
             log_levels=log_levels,
             plots=plots,
+            warning_filters=filters,
             search_paths=self._search_paths,
             own_directories=self._identify_directories(directory),
             activation=self._activation,
@@ -354,6 +357,7 @@ class ProgramTracker:
         """Guards the fields below, `_settings` and `_modules`."""
         self._generation = 0
         self._uses_engine = False
+        self._reports_reads = False
         self._environment = ProgramEnvironment()
         self._revision = 0
         self._home_revision = 0
@@ -379,6 +383,13 @@ class ProgramTracker:
             self._uses_engine = is_engine
             self._environment = ProgramEnvironment(home_folder)
             self._settings.invalidate()
+
+    def observe_reads(self) -> None:
+        """Have all further calls report the files that they read. Volunteers have none of the user's."""
+        with self._lock:
+            if not (self._reports_reads or self.env.has_volunteers):
+                self._reports_reads = True
+                self._settings.invalidate()
 
     @cached_property
     def _named_inputs(self) -> NamedInputs:
@@ -442,6 +453,7 @@ class ProgramTracker:
             revision=self._revision,
             home_revision=self._home_revision,
             revised=self._revised,
+            reports_reads=self._reports_reads,
         )
         if not self.env.has_user_objects:  # a command brings its own variables
             return settings
@@ -451,6 +463,7 @@ class ProgramTracker:
             home_folder=self._environment.home_folder,
             home_changes=self._environment.store_changes(self.env),
             unsent_variables=self._list_unsent(),
+            reports_listings=not (self.project or self.env.has_volunteers),
             zone=None if self.env.has_volunteers else (os.environ | self.env.read()).get("TZ"),
         )
 

@@ -1,0 +1,124 @@
+"""A checkpoint is refused after a change to a file that a successful call has read, however it has found the file."""
+
+import os
+import random
+import time
+from pathlib import Path
+
+import pytest
+
+import zlb
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch):
+    (tmp_path / "study" / "data").mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "study")
+
+
+@pytest.fixture(params=[False, True], ids=["no project", "project"])
+def run(request):
+    def run(function, items, **options):
+        with zlb.Grid(1, project=request.param) as grid:
+            return list(grid.map(function, items, checkpoint="c.db", return_exceptions=True, **options))
+
+    return run
+
+
+def write(name, text):
+    """The file is older than the next run, also on a disk with a coarse clock."""
+    Path(name).write_text(text)
+    os.utime(name, (time.time() - 10,) * 2)
+
+
+def make_reader():
+    def read(name):
+        return int(Path("data", f"{name}.csv").read_text())
+
+    return read
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_no_sequence_of_edits_gives_a_stale_result(run, seed):
+    rng = random.Random(seed)
+    read = make_reader()
+    names = ["a", "b c", "é=1"]
+    for name in names:
+        write(f"data/{name}.csv", "1")
+    assert run(read, names) == [1, 1, 1]
+    for number in range(2, 4):
+        write(f"data/{rng.choice(names)}.csv", str(number))
+        with pytest.raises(zlb.ZlbError, match="a change to the file data/"):
+            run(read, names)
+        assert run(read, names, if_changed="restart") == list(map(read, names))
+
+
+def test_an_accepted_file_is_still_watched(run):
+    write("data/a.csv", "1")
+    run(make_reader(), "a")
+    write("data/a.csv", "2")
+    assert run(make_reader(), "a", if_changed="reuse") == [1]
+    assert run(make_reader(), "a") == [1]
+    write("data/a.csv", "3")
+    with pytest.raises(zlb.ZlbError, match=r"data/a\.csv"):
+        run(make_reader(), "a")
+
+
+def test_a_repaired_input_a_touched_one_and_an_unread_one_are_no_obstacle(run):
+    for name, text in {"a": "1", "b": "bad", "c": "3", "unread": "4"}.items():
+        write(f"data/{name}.csv", text)
+    assert isinstance(run(make_reader(), "abc", chunksize=3)[1], ValueError)
+    for name, text in {"a": "1", "b": "2", "unread": "5"}.items():
+        write(f"data/{name}.csv", text)
+    assert run(make_reader(), "abc") == [1, 2, 3]
+
+
+def test_a_file_that_is_an_item_repeats_only_that_item(run):
+    def read(path):
+        return Path(path).read_text(), time.time()
+
+    paths = ["data/a.csv", "data/b.csv"]
+    for path in paths:
+        write(path, "1")
+    first, _ = run(read, paths)
+    write("data/b.csv", "2")
+    again, second = run(read, paths, if_changed="restart")
+    assert again == first and second[0] == "2"
+
+
+def test_a_file_that_a_later_call_changes_is_no_input():
+    def step(number):
+        state = Path("data", "state" + str(0 * number))
+        if number:
+            state.write_text(str(number))
+        return state.read_text()
+
+    def run(items):
+        with zlb.Grid(1) as grid:
+            return list(grid.map(step, items, checkpoint="c.db"))
+
+    write("data/state0", "start")
+    assert run([0]) == ["start"]
+    assert run([0, 1]) == run([0, 1]) == ["start", "1"]
+
+
+def test_the_hidden_cache_of_a_library_is_no_input(run):
+    def read(name):
+        return Path(".cache", name).read_text()
+
+    os.mkdir(".cache")
+    write(".cache/a", "1")
+    run(read, "a")
+    write(".cache/a", "2")
+    assert run(read, "a") == ["1"]
+
+
+def test_the_reads_of_a_detached_map_count():
+    write("data/a.csv", "1")
+    with zlb.Grid(project=True) as grid:
+        assert grid.map(make_reader(), "a", checkpoint="d.db", detach=True).result() == [1]
+    write("data/a.csv", "2")
+    with zlb.Grid(1, project=True) as grid, pytest.raises(zlb.ZlbError, match=r"the file data/a\.csv"):
+        list(grid.map(make_reader(), "a", checkpoint="d.db"))
