@@ -32,15 +32,14 @@ POOL_LIBRARIES = "multiprocessing", "joblib", "loky"
 
 def list_writing() -> set[tuple[int, int]]:
     """Return the descriptor and inode of each file or pipe that this process has open for writing, if it can tell."""
-    if sys.platform == "win32" or not os.path.isdir(DESCRIPTORS):
-        return set()
-    import fcntl
+    found: set[tuple[int, int]] = set()
+    if sys.platform != "win32" and os.path.isdir(DESCRIPTORS):
+        import fcntl
 
-    found = set()
-    for descriptor in map(int, os.listdir(DESCRIPTORS)):
-        with suppress(OSError):  # that of the listing is closed by now
-            if fcntl.fcntl(descriptor, fcntl.F_GETFL) & (os.O_WRONLY | os.O_RDWR):
-                found.add((descriptor, os.fstat(descriptor).st_ino))
+        for descriptor in map(int, os.listdir(DESCRIPTORS)):
+            with suppress(OSError):  # that of the listing is closed by now
+                if fcntl.fcntl(descriptor, fcntl.F_GETFL) & (os.O_WRONLY | os.O_RDWR):
+                    found.add((descriptor, os.fstat(descriptor).st_ino))
     return found
 
 

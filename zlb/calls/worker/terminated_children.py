@@ -36,7 +36,7 @@ class TerminatedChildren:
             _observe("killpg", self._note_signal)
 
     def _note_status(self, status: int) -> None:
-        if status >= 0 and (os.WIFEXITED(status) or os.WIFSIGNALED(status)):
+        if sys.platform != "win32" and status >= 0 and (os.WIFEXITED(status) or os.WIFSIGNALED(status)):
             self._has_terminated |= os.waitstatus_to_exitcode(status) in _TERMINATED
 
     def _note_signal(self, _result: None) -> None:

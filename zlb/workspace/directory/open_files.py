@@ -137,10 +137,11 @@ def _find_descriptor(file: Any) -> int | None:
 
 
 def _only_appends(descriptor: int) -> bool:
-    assert sys.platform != "win32"
-    import fcntl
+    flags = 0
+    if sys.platform != "win32":
+        import fcntl
 
-    flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
+        flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
     return bool(flags & os.O_APPEND and flags & os.O_WRONLY)
 
 
