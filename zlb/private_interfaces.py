@@ -43,7 +43,7 @@ The rest could change silently, so tests use the real library. Unless named, the
     patches of runpy and importlib    observe source files (test_checkpoint_sources)  source_reports.py
     a patch of logging.basicConfig    keeps a call's own log (test_library_settings)  exchange/log_records.py
     glob and os.walk use os.scandir   observes searches (test_calls_on_far_peer)      listing_reports.py
-    the option tables of pandas       copy its options (test_library_settings)        numeric_settings.py
+    the option tables of pandas       copy its options (test_library_settings)        pandas_options.py
     scikit-learn's private names      compare vectorizers and settings                library_values.py,
                                                                                       numeric_settings.py
     Ray's _worker_logs_enabled        keeps Ray's notices out of stdout               engines/connection.py

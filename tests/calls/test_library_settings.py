@@ -165,6 +165,7 @@ def test_a_warning_is_an_error_exactly_if_it_is_in_the_program(grid, seed):
     for _ in range(8):
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
+            warnings.simplefilter(rng.choice(["error", "ignore"]), (RuntimeWarning, DeprecationWarning))
             for _ in range(rng.randrange(4)):
                 warnings.filterwarnings(
                     rng.choice(["error", "ignore"]), rng.choice(["", "ON"]), rng.choice(categories)

@@ -211,6 +211,12 @@ def is_users_path(path: str) -> bool:
     return not is_in_environment(absolute)
 
 
+def lies_in_hidden_directory(directory: str, working_directory: str) -> bool:
+    """Libraries keep their caches there. The parents of the working directory do not count. Both are absolute."""
+    names = set(directory.split(os.sep)) - set(working_directory.split(os.sep))
+    return any(name.startswith(".") for name in names)
+
+
 def choose_include(path: str, root: str = os.curdir) -> str:
     """Return what to include so that items reach `path`, spelt like it. Return "" if nothing can be included.
 

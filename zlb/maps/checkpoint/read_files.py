@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
-from pathlib import PurePath
 
 from zlb.calls.client.map_delivery import Unpacked
 from zlb.calls.program.common.read_reports import list_reads
 from zlb.core.limits import WATCHED_READS_MAX
 from zlb.maps.checkpoint.result_keys import ResultKey
 from zlb.maps.checkpoint.watched_inputs import FILE, READ, Records, describe_read, find_file
-from zlb.workspace.outside_paths import is_users_path
+from zlb.workspace.outside_paths import is_users_path, lies_in_hidden_directory
 from zlb.workspace.project_paths import is_within
 
 
@@ -59,9 +58,7 @@ class ReadFiles:
             (r"\\", "//")
         ):  # on Windows, a `stat` would connect there
             return False
-        # Libraries keep their caches in hidden directories.
-        folders = set(PurePath(path).parent.parts) - set(PurePath(self._directory).parts)
-        if any(folder.startswith(".") for folder in folders):
+        if lies_in_hidden_directory(os.path.dirname(path), self._directory):
             return False
         return bool(find_file(path)) and is_users_path(path) and not self._is_new(path)
 

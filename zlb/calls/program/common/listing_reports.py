@@ -15,7 +15,6 @@ from types import FrameType
 from typing import Any
 
 from zlb.core.limits import OUTSIDE_PATHS_MAX
-from zlb.workspace.directory.discarded_files import is_cache
 from zlb.workspace.notices import notices
 
 LISTING_MARK = "?"
@@ -71,17 +70,17 @@ def _is_in_call(frame: FrameType | None) -> bool:
 def explain_missed_listing(entry: str, where: str) -> str:
     """In the submitter: return why the calls that report this have a wrong result; nothing if it may be right."""
     from zlb.core.humanize import shorten
-    from zlb.workspace.outside_paths import is_empty_directory, is_users_path
+    from zlb.workspace.outside_paths import is_empty_directory, is_users_path, lies_in_hidden_directory
 
     try:
         path = os.path.expanduser(os.fsdecode(bytes.fromhex(entry.removeprefix(LISTING_MARK))))
-    except ValueError:
+    except ValueError:  # a peer has made it up
         return ""
     if path.startswith((r"\\", "//")):  # on Windows, a `stat` would connect there
         return ""
-    if any(map(is_cache, os.path.relpath(path).split(os.sep))) or not os.path.isdir(path):
+    if not os.path.isdir(path) or not is_users_path(path) or is_empty_directory(path):
         return ""
-    if not is_users_path(path) or is_empty_directory(path):
+    if lies_in_hidden_directory(os.path.abspath(path), os.getcwd()):
         return ""
     remedy = "pass project=True to Grid, or send the directory as a zlb.File"
     return f"a call on {shorten(where)} has searched {path}, which exists here but not there: {remedy}"

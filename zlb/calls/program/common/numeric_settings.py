@@ -9,12 +9,14 @@ from __future__ import annotations
 import pickle
 import sys
 from collections.abc import Callable
-from functools import cache, reduce
+from functools import cache
 from importlib import import_module
 from itertools import compress
-from operator import attrgetter, getitem
+from operator import attrgetter
 from types import ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
+
+from zlb.calls.program.common import pandas_options
 
 Values = dict[str, Any]
 
@@ -86,43 +88,10 @@ def _write_numpy(numpy: Any, values: Values) -> None:
     numpy.seterr(**{error: "warn" if mode in ("call", "log") else mode for error, mode in values.items()})
 
 
-def _select_plain(values: Values) -> Values:
-    """A function, such as a formatter, stays in the submitter."""
-    return {name: value if type(value) in _PLAIN else None for name, value in values.items()}
-
-
-def _read_pandas(pandas: Any) -> Values:
-    return _select_plain(
-        {name: reduce(getitem, path, tree) for name, tree, path in _list_pandas_options(pandas)}
-    )
-
-
-@cache
-def _list_pandas_options(pandas: Any) -> list[tuple[str, Values, list[str]]]:
-    """`get_option` is too slow for every `submit`. A plotting backend would have to be installed in the worker."""
-    config = pandas._config.config
-    names = config._registered_options.keys() - config._deprecated_options.keys() - {"plotting.backend"}
-    return [(name, config._global_config, name.split(".")) for name in sorted(names)]
-
-
-@cache
-def _list_pandas_defaults(pandas: Any) -> Values:
-    options = pandas._config.config._registered_options
-    return _select_plain({name: options[name].defval for name, _, _ in _list_pandas_options(pandas)})
-
-
-@cache
-def _build_default_tree(pandas: Any) -> Values:
-    tree: Values = {}
-    for name, option in pandas._config.config._registered_options.items():
-        *groups, last = name.split(".")
-        reduce(lambda group, key: group.setdefault(key, {}), groups, tree)[last] = option.defval
-    return tree
-
-
-def _write_pandas(pandas: Any, values: Values) -> None:
-    for name, value in values.items():
-        pandas.set_option(name, value)
+def _read_printing(numpy: Any) -> Values:
+    """A formatter stays in the submitter."""
+    options = numpy.get_printoptions()
+    return {name: value for name, value in options.items() if type(value) in (bool, int, float, str)}
 
 
 def _write_jax(jax: Any, values: Values) -> None:
@@ -130,7 +99,6 @@ def _write_jax(jax: Any, values: Values) -> None:
         jax.config.update(name, value)
 
 
-_PLAIN = frozenset((bool, int, float, str))
 _PRINTING = {"edgeitems": 3, "threshold": 1000, "floatmode": "maxprec", "precision": 8, "suppress": False}
 _PRINTING |= {"linewidth": 75, "nanstr": "nan", "infstr": "inf", "sign": "-", "legacy": False}
 _DECIMAL = {"prec": 28, "rounding": "ROUND_HALF_EVEN", "Emin": -999_999, "Emax": 999_999, "clamp": 0}
@@ -152,18 +120,16 @@ _LIBRARIES: dict[tuple[str, str], _LibrarySettings] = {
         lambda _: {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"},
     ),
     ("numpy", "printing"): _LibrarySettings(
-        lambda numpy: {
-            name: value for name, value in numpy.get_printoptions().items() if type(value) in _PLAIN
-        },
+        _read_printing,
         lambda numpy, values: numpy.set_printoptions(**values),
         lambda _: _PRINTING,
         lambda numpy: _PRINTING.items() <= numpy.get_printoptions().items(),
     ),
     ("pandas", "options"): _LibrarySettings(
-        _read_pandas,
-        _write_pandas,
-        _list_pandas_defaults,
-        lambda pandas: pandas._config.config._global_config == _build_default_tree(pandas),
+        pandas_options.read_options,
+        pandas_options.write_options,
+        pandas_options.list_defaults,
+        pandas_options.has_defaults,
     ),
     ("mpmath", "mp"): _attributes(lambda mpmath: mpmath.mp, prec=53, rounding="n", trap_complex=False),
     ("mpmath", "iv"): _attributes(lambda mpmath: mpmath.iv, prec=53),

@@ -12,7 +12,6 @@ import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from operator import itemgetter
-from pkgutil import resolve_name
 from typing import Any
 
 Filter = tuple[str, str, str, str, int]
@@ -28,7 +27,8 @@ def capture_filters() -> tuple[Filter, ...]:
         return ()
     return tuple(
         (action, _spell(message), f"{category.__module__}:{category.__qualname__}", _spell(module), line)
-        for action, message, category, module, line in filters
+        for action, message, categories, module, line in filters
+        for category in (categories if isinstance(categories, tuple) else [categories])
     )
 
 
@@ -72,6 +72,8 @@ class CallFilters:
 
 def _add_filter(action: Any, message: str, category: str, module: str, line: int) -> None:
     """Only an error is worth importing the module of its category."""
+    from pkgutil import resolve_name  # most workers need no filters
+
     if action == "error" or category.partition(":")[0] in sys.modules:
         with suppress(ImportError, AttributeError, ValueError):  # this process has no such category
             warnings.filterwarnings(action, message, resolve_name(category), module, line)
