@@ -144,6 +144,15 @@ import multiprocessing
 def has_right_name():
     return (multiprocessing.current_process().name == "MainProcess") == ("zlb" not in sys.modules)
 """
+STRICT_WARNINGS = """\
+import warnings
+warnings.simplefilter("error", UserWarning)
+def is_strict():
+    try:
+        warnings.warn("careful")
+    except UserWarning:
+        return True
+"""
 IDIOMS = {
     "method of an argument": Feature(
         "(run or eval('Run')()).scale()",
@@ -198,6 +207,8 @@ IDIOMS = {
         initializer="multiprocessing.util.Finalize(None, flush, exitpriority=1)",
     ),
     "process name": Feature("has_right_name()", WORKER_NAME),
+    "warning filter": Feature("is_strict()", STRICT_WARNINGS),
+    "print options": Feature("str(numpy.ones(1) / 3)", "import numpy\nnumpy.set_printoptions(precision=2)"),
 }
 """Further features. Each takes the place of the empty one."""
 SWEEPS = {
@@ -390,7 +401,8 @@ class Map(Work):
 
     @property
     def differed_in_earlier_releases(self) -> bool:
-        return bool(self.sweep or self.feature.error or self.idiom == "finalizer")
+        is_new_idiom = self.idiom in ("finalizer", "warning filter", "print options")
+        return bool(self.sweep or self.feature.error or is_new_idiom)
 
     def is_valid(self) -> bool:
         if self.feature.has_fresh_workers and self.count > 4:
