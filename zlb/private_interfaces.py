@@ -42,7 +42,7 @@ The rest could change silently, so tests use the real library. Unless named, the
     os.getenv uses os.environ[...]    observes the variables that a call reads        program/common/reports.py
     patches of runpy and importlib    observe source files (test_checkpoint_sources)  source_reports.py
     a patch of logging.basicConfig    keeps a call's own log (test_library_settings)  exchange/log_records.py
-    glob and os.walk use os.scandir   observes searches (test_calls_on_far_peer)      listing_reports.py
+    glob and os.walk use os.scandir   observes searches (test_calls_on_far_peer)      worker/lookups.py
     the option tables of pandas       copy its options (test_library_settings)        pandas_options.py
     scikit-learn's private names      compare vectorizers and settings                library_values.py,
                                                                                       numeric_settings.py

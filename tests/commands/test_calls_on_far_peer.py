@@ -1,5 +1,6 @@
 """A call without a project fails if it leaves a file on a peer, where that would be lost."""
 
+import linecache
 import os
 import sys
 from pathlib import Path
@@ -62,6 +63,10 @@ def make_search(way):
 
         if way == "glob":
             return glob.glob(f"{directory}/*.txt")
+        if way == "exists":
+            return os.path.exists(directory)
+        if way == "is_dir":
+            return Path(directory).is_dir()
         if way == "walk":
             return list(os.walk(directory))
         return list(Path(directory).rglob("*.txt"))
@@ -69,15 +74,32 @@ def make_search(way):
     return search
 
 
-@pytest.mark.parametrize("way", ["glob", "walk", "pathlib"])
-@pytest.mark.parametrize("spell", [str, os.path.abspath], ids=["relative", "absolute"])
-def test_a_call_fails_if_it_searches_a_directory_that_only_the_program_has(far, way, spell):
+@pytest.mark.parametrize(
+    ("way", "spell"),
+    [
+        *((way, str) for way in ("glob", "walk", "pathlib", "exists", "is_dir")),
+        *((way, os.path.abspath) for way in ("glob", "walk", "pathlib")),
+    ],
+)
+def test_only_the_call_fails_that_looks_for_a_path_of_the_program(far, way, spell):
     write("raw/a.txt")
-    with (
-        zlb.Grid(far.endpoint) as grid,
-        pytest.raises(zlb.JobFailed, match="raw, which exists here but not there"),
-    ):
-        grid.submit(make_search(way), spell("raw")).result()
+    with zlb.Grid(far.endpoint) as grid:
+        for _ in range(2):
+            with pytest.raises(zlb.JobFailed, match="raw, which exists here but not on its machine"):
+                grid.submit(make_search(way), spell("raw")).result()
+            assert grid.submit(abs, -1).result() == 1
+
+
+def test_a_search_below_the_home_of_the_peer_means_the_users_home(far, monkeypatch):
+    def search():
+        return list(os.walk(Path.home() / "raw"))
+
+    write("raw/a.txt")
+    with zlb.Grid(far.endpoint) as grid:
+        assert grid.submit(search).result() == []
+        monkeypatch.setenv("HOME", os.getcwd())
+        with pytest.raises(zlb.JobFailed, match="raw, which exists here"):
+            grid.submit(search).result()
 
 
 def test_other_searches_in_vain_are_no_failure(far, monkeypatch):
@@ -101,4 +123,8 @@ def test_other_searches_in_vain_are_no_failure(far, monkeypatch):
         assert list(grid.map(make_search("glob"), ["nowhere", "empty", ".cache", "/usr/nothing"])) == [[]] * 4
         assert grid.submit(make_own, "scratch").result() == []
         assert grid.submit(use_module).result()
+        assert not grid.submit(make_search("exists"), os.path.abspath("raw")).result()
+        assert grid.submit(linecache.getline, "raw/a.txt", 1).result() == ""
+        with pytest.raises(FileNotFoundError):
+            grid.submit(os.scandir, "raw").result()
         assert grid.submit(make_search("walk"), zlb.File("raw")).result()

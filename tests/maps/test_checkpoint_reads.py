@@ -2,7 +2,9 @@
 
 import os
 import random
+import sqlite3
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -102,6 +104,23 @@ def test_a_file_that_a_later_call_changes_is_no_input():
     write("data/state0", "start")
     assert run([0]) == ["start"]
     assert run([0, 1]) == run([0, 1]) == ["start", "1"]
+
+
+def test_a_database_that_calls_query_is_an_input(run):
+    def count(name):
+        with closing(sqlite3.connect(f"data/{name}.db")) as db:
+            return db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
+
+    def add_table(name):
+        with closing(sqlite3.connect("data/a.db")) as db:
+            db.execute(f"CREATE TABLE {name} (x)")
+        os.utime("data/a.db", (time.time() - 10,) * 2)
+
+    add_table("one")
+    assert run(count, "a") == run(count, "a") == [1]
+    add_table("two")
+    with pytest.raises(zlb.ZlbError, match=r"data/a\.db"):
+        run(count, "a")
 
 
 def test_the_hidden_cache_of_a_library_is_no_input(run):

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from zlb.calls.program.common.read_reports import ReadReporter
     from zlb.calls.worker.activation import ItemEnvironment
     from zlb.calls.worker.left_state import LeftState
+    from zlb.calls.worker.lookups import Lookups
     from zlb.workspace.directory.left_files import LeftFiles
     from zlb.workspace.directory.path_observer import PathObserver
     from zlb.workspace.directory.project_copy import ProjectCopy
@@ -114,7 +115,7 @@ class WorkerProgram:
         self._report_paths_to = ""
         self.left_files: LeftFiles | None = None
         self._reads: ReadReporter | None = None
-        self._observes_listings = False
+        self._lookups: Lookups | None = None
         self.filters = CallFilters()
         stop_search_below(os.path.dirname(scratch))
 
@@ -277,11 +278,10 @@ class WorkerProgram:
             from zlb.workspace.directory.left_files import LeftFiles
 
             self.left_files = LeftFiles(settings.own_directories, self._scratch)
-        if settings.reports_listings and not self._observes_listings:
-            from zlb.calls.program.common.listing_reports import ObservedScandir
+        if settings.reports_lookups and self._lookups is None:
+            from zlb.calls.worker.lookups import Lookups
 
-            self._observes_listings = True
-            ObservedScandir(self._reporter.send).install()
+            self._lookups = Lookups()
 
     def _plan_environment(self, fields: Mapping[str, Any]) -> None:
         from zlb.calls.exchange.virtual_environment import Activation

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from zlb.calls.client import objections
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
+from zlb.calls.exchange.missed_paths import find_missed_path
 from zlb.calls.exchange.repeated_draws import find_repeated_draws
 from zlb.calls.packing import script_classes
 from zlb.calls.packing.pickled_calls import relay_notices, report_receivers, unpickle_own
@@ -107,9 +108,10 @@ class KeptResultReader:
         objection = ""
         if not kept.failed:
             objection = objections.find_objection(notices, kept.peer, self.destination.began_wall_ns)
-            if repeated := find_repeated_draws(text for _, text in notices):
-                warn_on_stderr(repeated, repeated)
-                objection = repeated
+            texts = [text for _, text in notices]
+            if why := find_repeated_draws(texts) or find_missed_path(texts):
+                warn_on_stderr(why, why)
+                objection = why
         reception = Reception(DeliveredFiles(), objection)
         if container is not None:
             reception = self._write_files(

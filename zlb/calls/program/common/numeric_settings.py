@@ -16,7 +16,7 @@ from operator import attrgetter
 from types import ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
-from zlb.calls.program.common import pandas_options
+from zlb.calls.program.common.pandas_options import find_options, write_options
 
 Values = dict[str, Any]
 
@@ -126,10 +126,10 @@ _LIBRARIES: dict[tuple[str, str], _LibrarySettings] = {
         lambda numpy: _PRINTING.items() <= numpy.get_printoptions().items(),
     ),
     ("pandas", "options"): _LibrarySettings(
-        pandas_options.read_options,
-        pandas_options.write_options,
-        pandas_options.list_defaults,
-        pandas_options.has_defaults,
+        lambda pandas: find_options(pandas).read(),
+        write_options,
+        lambda pandas: find_options(pandas).defaults,
+        lambda pandas: find_options(pandas).has_defaults(),
     ),
     ("mpmath", "mp"): _attributes(lambda mpmath: mpmath.mp, prec=53, rounding="n", trap_complex=False),
     ("mpmath", "iv"): _attributes(lambda mpmath: mpmath.iv, prec=53),

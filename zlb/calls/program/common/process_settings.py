@@ -75,6 +75,6 @@ class Settings(NamedTuple):
     """For other workers: `digest_name` of each environment variable that calls may miss, as it is not sent."""
     reports_reads: bool = False
     """Whether the program has a checkpoint. See `read_reports.py`."""
-    reports_listings: bool = False
-    """For Python functions on trusted machines, without a project. See `listing_reports.py`."""
+    reports_lookups: bool = False
+    """For Python functions on trusted machines, without a project. See `worker/lookups.py`."""
     warning_filters: Sequence[Filter] = ()

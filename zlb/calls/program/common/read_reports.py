@@ -1,7 +1,7 @@
 """Tells the submitter which files calls have read, so that a checkpoint can watch them: see `checkpoint/read_files.py`.
 
-A call may build a path from its item, as in `open(f"data/{name}.csv")`, which no look at the code reveals. The audit
-event `open` does. Compiled code and other processes raise none, so their reads stay unknown.
+A call may build a path from its item, as in `open(f"data/{name}.csv")`, which no look at the code reveals. Audit
+events do. Compiled code and other processes raise none, so their reads stay unknown.
 """
 
 from __future__ import annotations
@@ -36,7 +36,9 @@ class ReadReporter:
 
         def audit(event: str, arguments: tuple[Any, ...]) -> None:  # a bound method is much slower as a hook
             if event == "open":
-                self._note(*arguments)
+                self._note(arguments[0], arguments[2])
+            elif event == "sqlite3.connect":
+                self._note(arguments[0], os.O_RDONLY)
 
         sys.addaudithook(audit)
 
@@ -45,7 +47,7 @@ class ReadReporter:
         self._reads = set()
         self._values = values
 
-    def _note(self, file: object, mode: str | None, flags: int) -> None:
+    def _note(self, file: object, flags: int) -> None:
         values = self._values
         if (
             values is None

@@ -11,6 +11,7 @@ import sys
 import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import lru_cache
 from operator import itemgetter
 from typing import Any
 
@@ -25,6 +26,11 @@ def capture_filters() -> tuple[Filter, ...]:
     filters: Sequence[Any] = warnings.filters
     if "error" not in map(_get_action, filters):
         return ()
+    return _describe(tuple(filters))
+
+
+@lru_cache(1)
+def _describe(filters: tuple[Any, ...]) -> tuple[Filter, ...]:
     return tuple(
         (action, _spell(message), f"{category.__module__}:{category.__qualname__}", _spell(module), line)
         for action, message, categories, module, line in filters

@@ -8,7 +8,6 @@ from typing import NamedTuple, Protocol
 from zlb.calls.exchange.host_variables import belongs_to_host, is_allocated
 from zlb.calls.packing.pickled_calls import report_receivers
 from zlb.calls.packing.resources import WORKER_VARIABLES
-from zlb.calls.program.common.listing_reports import LISTING_MARK, explain_missed_listing
 from zlb.calls.program.common.module_variables import Variable
 from zlb.calls.program.common.reports import DEFAULTED_MARK, digest_text, explain_unsent
 from zlb.calls.program.common.source_reports import SOURCE_MARK, UNNAMED_MARK, ImportedFile, read_source_entry
@@ -48,7 +47,7 @@ class WorkerReports:
         self.path_effects: list[str] = []
         """What the program's `PathComparison` has warned of."""
         self.refusal = ""
-        """Why no further result counts: a worker lacks a setting or a directory, or has other code."""
+        """Why no further result counts: a worker may lack a setting (`early_settings.py`), or has other code."""
         self.uses_engine = False
         """`program_tracker.py` sets it."""
         self.env = env
@@ -62,18 +61,12 @@ class WorkerReports:
         for name, digest in digests.items():
             if name.startswith(SOURCE_MARK):
                 self._note_source(*read_source_entry(name, digest, where))
-            elif name.startswith(LISTING_MARK):
-                self._check_listing(name, where)
             elif not name.startswith("$"):
                 self._compare_variable(name, digest, where)
             elif (
                 name[1:] not in (*WORKER_VARIABLES, *self.env.names) and len(self.environment) < VARIABLES_MAX
             ):
                 self._compare(name[1:], digest, where)
-
-    def _check_listing(self, entry: str, where: str) -> None:
-        if not (self.refusal or self.env.has_volunteers):
-            self.refusal = explain_missed_listing(entry, where)
 
     def _compare_variable(self, entry: str, digest: str, where: str) -> None:
         if self._variable_reports is not None:
