@@ -1,5 +1,6 @@
 """Which job a command means without JOB, or with a name."""
 
+import time
 from dataclasses import replace
 
 import pytest
@@ -169,3 +170,10 @@ def test_an_unread_search_is_named_beside_a_run_whose_output_and_exit_code_it_mu
     awaited = choose_awaited(listing, "/x")
     assert [entry.job for entry in awaited] == ["b"]
     assert len(explain_left_out(listing, awaited)) == is_named
+
+
+def test_a_search_without_a_tracker_waits_only_if_its_process_says_so():
+    an_hour_ago = time.time_ns() - 3600 * 10**9
+    assert describe_note(SearchNote("j-1", "", "sha256", 9, an_hour_ago)).state.state == "running"
+    waiting = describe_note(SearchNote("j-1", "", "sha256", 9, an_hour_ago, waits="no peer works")).state
+    assert (waiting.state, waiting.reason) == ("waiting", "no peer works")

@@ -85,6 +85,7 @@ class HostedSearch:
             recomputed=0,
             elapsed_ns=0,
             submitted_wall_ns=request.options.submitted_wall_ns,
+            still_ns=0,  # unlike a search at the trackers, it never waits for a coordinator
         )
         self.thread = threading.Thread(target=self._run, name=request.job.id, daemon=True)
         self.thread.start()

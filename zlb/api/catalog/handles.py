@@ -272,6 +272,7 @@ def describe_note(note: SearchNote) -> CatalogEntry:
         recomputed=0,
         elapsed_ns=max(0, time.time_ns() - note.submitted_wall_ns),
         submitted_wall_ns=note.submitted_wall_ns,
+        still_ns=0,  # only its own process can tell, in `waits`
     )
     return CatalogEntry(
         line, is_tracked=bool(note.trackers), is_stale=bool(note.trackers), wait_reason=note.waits
