@@ -211,3 +211,10 @@ def test_the_options_of_numpy_and_pandas_travel_but_import_nothing(grid):
         pandas.set_option("display.precision", 1)
         assert grid.submit(show).result() == show()
     assert grid.submit(show).result() == default
+
+
+def test_a_filter_of_the_interpreter_concerns_only_its_own_module():
+    """Such filters name the module by a text instead of a pattern."""
+    with warnings.catch_warnings(action="error"), zlb.Grid(1) as grid:
+        warnings.filters.insert(0, ("ignore", None, UserWarning, "__main__", 0))
+        assert grid.submit(make_warning_call(), UserWarning, "x").result() == "raised"

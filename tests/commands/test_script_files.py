@@ -147,3 +147,9 @@ def test_an_edit_to_a_table_that_a_script_names_is_refused(options):
     ended = zlb_run(*options, *RUN)
     assert (ended.code, ended.out) == (2, "") and "the file ref/weights.tsv" in ended.err
     assert zlb_run("--if-changed", "restart", *options, *RUN).out == "a 100\n"
+
+
+def test_only_a_source_makes_a_table_count_as_data():
+    write({"s.sh": "join - table.csv", "table.csv": "", "argument.csv": ""})
+    found = CommandPlan(CommandLine("bash s.sh argument.csv")).script_files
+    assert found.data == [os.path.abspath("table.csv")]

@@ -1,5 +1,6 @@
 """A checkpoint is refused after a change to a file that a successful call has read, however it has found the file."""
 
+import json
 import os
 import random
 import sqlite3
@@ -10,6 +11,10 @@ from pathlib import Path
 import pytest
 
 import zlb
+from zlb.calls.client.map_delivery import Unpacked
+from zlb.calls.program.common.read_reports import READ_REPORT
+from zlb.maps.checkpoint.read_files import ReadFiles
+from zlb.maps.checkpoint.result_keys import InputFile, ResultKey
 
 pytestmark = pytest.mark.slow
 
@@ -141,3 +146,18 @@ def test_the_reads_of_a_detached_map_count():
     write("data/a.csv", "2")
     with zlb.Grid(1, project=True) as grid, pytest.raises(zlb.ZlbError, match=r"the file data/a\.csv"):
         list(grid.map(make_reader(), "a", checkpoint="d.db"))
+
+
+def test_a_file_that_the_run_has_written_or_sent_with_the_item_is_never_recorded():
+    """A run that is killed cannot take such a record back at its end."""
+    os.mkdir("sent")
+    for name in "data/old", "sent/part":
+        write(name, "1")
+    Path("data/scratch").write_text("1")
+    reads = ReadFiles(os.getcwd(), time.time_ns() - 5 * 10**9)
+    paths = map(os.path.abspath, ("data/old", "data/scratch", "sent/part"))
+    key = ResultKey(b"", b"", [InputFile(os.path.abspath("sent"), "sent", False, b"", [])])
+    reads.note(Unpacked([1], {}, notices=[("", READ_REPORT + json.dumps(path)) for path in paths]), [key])
+    records = {}
+    assert reads.add_to(records)
+    assert list(records) == ["the file data/old"]
