@@ -40,7 +40,7 @@ def detach(desk, *words):
 def test_a_checkpoint_stands_for_the_job_that_is_to_fill_it(desk):
     job, _ = detach(desk, "--checkpoint", "k.db", "sleep", ":::", "600")
     assert job in desk("cancel", "k.db", "--json").out
-    desk("wait", job, code=130)
+    assert "was cancelled" in desk("wait", job, code=6).err
     assert desk.status(job)["status"] == "cancelled"
     assert "name the job instead" in desk("forget", "k.db", code=2).err
 

@@ -57,9 +57,11 @@ def test_the_changes_of_the_job_itself_do_not_count(is_detached):
     )
     os.utime("moved", (1, 1))
     assert plan(*line) == ([], "")
-    write_files({"data/a": "new\n", "settings": "y\n", "log": "edited\n", "moved": "edited\n"})
+    write_files({"data/a": "new\n", "log": "edited\n", "moved": "edited\n"})
     os.remove("link")
-    assert plan(*line) == (["sh work.sh data/a"], "link, log, moved, settings")
+    assert plan(*line) == (["sh work.sh data/a"], "link, log, moved")
+    write_files({"settings": "y\n"})  # the script names it, and has changed only its mode
+    assert "before a change to the file settings" in run(*line).err
     write_files({"work.sh": ""})
     assert "before a change to the script work.sh" in run(*line).err
 
