@@ -178,8 +178,10 @@ class ZlbSinks:
 
 
 def make_frame(message: Message) -> bytes:
-    """Return a short message as it travels."""
+    """Return a message as it travels. ZMTP has another header for a long one."""
     body = codec.encode(message)
+    if len(body) > 255:
+        return b"\x02" + len(body).to_bytes(8) + body
     return bytes((0, len(body))) + body
 
 

@@ -178,7 +178,10 @@ def make(n): return Trial(n, [])
 GRID = "import zlb\nwith zlb.Grid(max_workers=2) as pool:\n    "
 POOL = "import zlb\nwith zlb.Pool(2) as pool:\n    "
 MULTIPROCESSING = "import multiprocessing\nwith multiprocessing.get_context('fork').Pool(2) as pool:\n    "
-EXECUTOR = "import concurrent.futures\nwith concurrent.futures.ProcessPoolExecutor(2) as pool:\n    "
+EXECUTOR = (
+    "import concurrent.futures, multiprocessing\n"
+    "with concurrent.futures.ProcessPoolExecutor(2, multiprocessing.get_context('fork')) as pool:\n    "
+)
 
 
 def _map(name: str, large: int, setup: str, items: str, rival_method: str = "pool.map(f, ITEMS)") -> Case:
