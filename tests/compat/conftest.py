@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.compat.releases import open_releases
+from tests.compat.releases import RELEASE_0_4, open_releases
 from tests.support.grid_machines import GridMachines
 from tests.support.internet import Internet, explain_unavailable
 from zlb.protocols.membership.admission import GridRole
@@ -18,6 +18,9 @@ class Lab:
         self._laptop = machines.add("laptop", peers=(self._keeper.endpoint(7401),))
 
     def _install(self, release, machine):
+        if release == RELEASE_0_4:  # it would have written the same fields in the first format
+            path = machine.state_dir / "grid.json"
+            path.write_text(path.read_text().replace('"format":2', '"format":1'))
         installation = self._releases.install(release, prefix=tuple(machine.host.command()))
         installation.environment["ZLB_STATE_DIR"] = str(machine.state_dir)
         return installation

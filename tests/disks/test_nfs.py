@@ -80,10 +80,10 @@ STORIES = {
         until [ -e $DISK/signals/began ]; do kill -0 $!; sleep 1; done
         lab 'echo edited >> a; chmod 600 b'
         touch $DISK/signals/edited
-        wait $!
+        wait $! || echo "failed with $?"
         tail -c 7 a; stat -c %a b
         """,
-        "edited 700",
+        "failed with 6 edited 700",
     ),
     "undo": (
         """

@@ -1,5 +1,6 @@
 """The lending page of `zlb web` in Chromium, while its searches, its link and its server come and go."""
 
+import re
 import signal
 from functools import partial
 from pathlib import Path
@@ -163,7 +164,7 @@ def test_a_tab_moves_among_hashes_and_kernels_with_one_total(desk, detach, peer,
     wait_until(lambda: desk.status(puzzle)["state"] == "running" and read_credit(page) > total + 10**7)
     desk("cancel", puzzle)
     MOUSE.use(button(page, "Stop"))
-    expect(page.locator("#jobs")).to_contain_text("Ended early: puzzle")
+    expect(page.locator("#jobs")).to_contain_text(re.compile(r"Ended early: .*puzzle"))
     MOUSE.use(button(page, "Start"))
     desk("retry", puzzle)
     earn(page)

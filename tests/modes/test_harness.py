@@ -48,7 +48,7 @@ def test_the_generator_draws_every_choice():
     assert {scenario.mode_name for scenario in scenarios} == set(MODES)
     in_the_way_of_idioms = ["feature_name", "peers", "slots", "kind"]
     scenarios += [
-        draw_scenario(seed, ["no-grid", "own-peer"], ["map"], in_the_way_of_idioms) for seed in range(300)
+        draw_scenario(seed, ["no-grid", "own-peer"], ["map"], in_the_way_of_idioms) for seed in range(900)
     ]
     parts = [part for one in scenarios for part in (one.work, one.morning, one.fault, one.shape)]
     parts += map(draw_search, range(300))

@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes import Answer, Process
+from zlb.drivers.curve import own_curve_key
 
 INSTALLED = Path(os.environ.get("ZLB_TEST_WINE") or Path.home() / ".cache/zlb/wine")
 WINESERVER = Path("/usr/lib/wine/wineserver")
@@ -39,6 +41,21 @@ class WindowsMachine:
     def start(self, *arguments: str) -> Process:
         """Start a zlb command. Wine turns SIGINT into Ctrl-C."""
         self.started.append(Process(self._open(("-m", "zlb", *arguments), subprocess.STDOUT)))
+        return self.started[-1]
+
+    def start_on_linux(self, *arguments: str) -> Process:
+        """Start a zlb command outside Wine. Outside a grid, Windows talks only to nodes that have its key."""
+        own_curve_key(self.home / "state")
+        code = "from zlb.drivers import curve; curve.can_name_accounts = lambda: False; from zlb.cli.main import main"
+        popen = subprocess.Popen(
+            [sys.executable, "-c", f"{code}; main()", *arguments],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            env=os.environ | {"ZLB_STATE_DIR": str(self.home / "state")},
+        )
+        self.started.append(Process(popen))
         return self.started[-1]
 
     def _open(self, arguments: tuple[str, ...], stderr: int) -> subprocess.Popen[str]:

@@ -117,7 +117,7 @@ def test_a_tracker_keeps_its_jobs_through_a_kill(windows, zlb, peer) -> None:
     job = zlb("submit", "-d", "20", "--lowest", "--detach", "--tracker", endpoint).out.strip()
     assert "is used by another process" in windows.zlb(*command, "--listen", other).err
     tracker.end(signal.SIGKILL)
-    tracker = windows.start(*command)
+    tracker = windows.start(*command, "--adopt")  # Wine gives a file's latest change as its birth time
     tracker.wait_for("lead")
     peer("--nice", "0", "--tracker", endpoint)
     assert zlb("wait", job, "--tracker", endpoint).integers == [828028]
@@ -158,7 +158,7 @@ def test_a_key_that_others_can_read_is_refused(windows) -> None:
     assert refused.code == 2 and "its ACL admits S-1-1-0" in refused.err and "icacls" in refused.err
 
 
-def test_foreign_names_stay_inside_the_target(windows, spawn, tmp_path: Path) -> None:
+def test_foreign_names_stay_inside_the_target(windows, tmp_path: Path) -> None:
     unsafe = [
         "..\\outside",
         "C:drive",
@@ -175,9 +175,7 @@ def test_foreign_names_stay_inside_the_target(windows, spawn, tmp_path: Path) ->
     (tmp_path / "data").mkdir()
     for name, content in (dict.fromkeys(unsafe, b"unsafe") | safe).items():
         (tmp_path / "data" / name).write_bytes(content)
-    server = spawn(
-        Peer, "zlb.cli.main", "files", "serve", str(tmp_path), "--writable", "--listen", "127.0.0.1:*"
-    )
+    server = windows.start_on_linux("files", "serve", str(tmp_path), "--writable", "--listen", "127.0.0.1:*")
     address = server.wait_for(r"zlb://[\d.:]+")[0]
 
     answer = windows.zlb("files", "get", f"{address}/data", "copy")
@@ -190,14 +188,14 @@ def test_foreign_names_stay_inside_the_target(windows, spawn, tmp_path: Path) ->
         assert {path.name: path.read_bytes() for path in copy.iterdir()} == safe
 
 
-def test_linux_follows_the_output_of_a_windows_command(windows, spawn) -> None:
+def test_linux_follows_the_output_of_a_windows_command(windows) -> None:
     (endpoint,) = free_endpoints(1)
+    follower = windows.start_on_linux("feed", "follow", "nul", "--json", "--peer", endpoint)
     publisher = windows.start(
         "feed", "publish", "nul", "--command", "echo %OS%", "--every", "1s", "--listen", endpoint
     )
     publisher.next()
-    follower = spawn(Process, "zlb.cli.main", "feed", "follow", "nul", "--json", "--peer", endpoint)
-    assert follower.wait_for_event("update")["value"] == "Windows_NT"
+    follower.wait_for('"value":"Windows_NT"')
     assert publisher.end(signal.SIGINT) == 0
 
 

@@ -4,12 +4,16 @@ import os
 import subprocess
 import sys
 from importlib.util import find_spec
+from pathlib import Path
 
 import pytest
 
 from tests.support.separate_peers import start_separate_peers
 from tests.support.skips import needs_programs
 from tests.support.workflows import Workflow
+
+NEW_GIT = Path.home() / ".cache/zlb/git/bin/git"
+"""Snakemake's GitPython runs `git config list`, which the git of Debian 12 lacks."""
 
 pytestmark = [
     pytest.mark.slow,
@@ -197,7 +201,9 @@ def test_a_group_after_a_checkpoint_gets_named_new_and_global_environments(workf
 
 @pytest.mark.nightly
 @needs_programs("git")
+@pytest.mark.skipif(not NEW_GIT.exists(), reason="needs the git that `.ci/run all` installs")
 def test_wrappers_and_modules_reach_a_peer_that_cannot_fetch_them(workflow):
+    workflow.environment["GIT_PYTHON_GIT_EXECUTABLE"] = NEW_GIT
     repository = workflow.peers.home / "lab/flows"
     sources = {
         "Snakefile": MODULE,

@@ -26,6 +26,7 @@ ENDLESS_SPAN = ENDLESS - 300, ENDLESS + 3
 ENDLESS_TIMEOUT_S = 3
 LONG_SPAN = 10**9, 10**9 + 20_000_000
 """Python needs many times as long for these as compiling does. None is a hit."""
+SEALED_WITH_REPR = "class Sealed:\n    def __repr__(self):\n        return 'Sealed'\n\n"
 LONG_LINES = f"""\
     if n < {LONG_SPAN[1]}:
         return hashlib.md5(str(n).encode()).digest()[:9] == bytes(9)
@@ -170,8 +171,9 @@ class WholeSearch:
 
     @cached_property
     def kernel(self) -> DrawnKernel:
-        """JSON has no bytes."""
-        source, spans = self._drawn.source, self._drawn.spans
+        """JSON has no bytes. A kernel that may write an object's address would be refused for other machines."""
+        source = self._drawn.source.replace("class Sealed:\n", SEALED_WITH_REPR)
+        spans = self._drawn.spans
         params = {name: value for name, value in self._drawn.params.items() if name != "salt"}
         if self.is_long:
             source, spans = prepend(source, LONG_LINES), [(LONG_SPAN[1], LONG_SPAN[1] + 70)]

@@ -26,10 +26,12 @@ def grade(cell, verdict):
     return {"separate": 0, "warned": 3, "shared": 4}[verdict]
 
 
-def may_be_worse(cell, verdict, had_token):
+def may_be_worse(cell, verdict, former, had_token):
+    """A disk that is not proved to be shared counts as separate. Release 0.9.0 used it, with a warning."""
     setup, *_, history = cell.split()
-    if verdict == "warned":  # 0.9.0 replaced a borrowed stamp, which stopped the other machine's job
-        return had_token or (history == "borrowed" and setup in RENUMBERING)
+    is_borrowed = history == "borrowed" and setup in RENUMBERING  # 0.9.0 stopped the other machine's job
+    if verdict == "separate" and (former == "warned" or had_token or is_borrowed):
+        return True
     return cell == "btrfs same input another's changed+rebooted"  # as on every disk that can be identified
 
 
@@ -51,7 +53,9 @@ def check_table(run, setups, cache):
         setup, relation, use, owner, history = cell.split()
         former, had_token = tables[RELEASE_0_9][cell]
         assert verdict != "shared" or relation in ("same", "clone"), cell
-        assert grade(cell, verdict) <= grade(cell, former) or may_be_worse(cell, verdict, had_token), cell
+        assert grade(cell, verdict) <= grade(cell, former) or may_be_worse(
+            cell, verdict, former, had_token
+        ), cell
         assert has_token == ((use, owner) == ("output", "another's")), cell
         if (relation, owner, history) == ("same", "own", "stamped"):
             assert verdict == "shared", cell
