@@ -109,18 +109,19 @@ with zlb.Grid(sys.argv[1]) as grid:
     assert guest.end(signal.SIGINT) == 0
 
 
-def test_a_tracker_keeps_its_jobs_through_a_kill(windows, zlb, peer) -> None:
+def test_a_tracker_keeps_its_jobs_through_a_kill(windows) -> None:
     endpoint, other = free_endpoints(2)
+    own_curve_key(windows.home / "state")  # with the file mode of Linux
     command = "tracker", "--data", "data", "--listen", endpoint, "--bootstrap"
     tracker = windows.start(*command)
     tracker.wait_for("lead")
-    job = zlb("submit", "-d", "20", "--lowest", "--detach", "--tracker", endpoint).out.strip()
+    job = windows.zlb("submit", "-d", "20", "--lowest", "--detach", "--tracker", endpoint).out.strip()
     assert "is used by another process" in windows.zlb(*command, "--listen", other).err
     tracker.end(signal.SIGKILL)
     tracker = windows.start(*command, "--adopt")  # Wine gives a file's latest change as its birth time
     tracker.wait_for("lead")
-    peer("--nice", "0", "--tracker", endpoint)
-    assert zlb("wait", job, "--tracker", endpoint).integers == [828028]
+    windows.start_on_linux("peer", "--nice", "0", "--tracker", endpoint)
+    assert windows.zlb("wait", job, "--tracker", endpoint).integers == [828028]
     assert tracker.end(signal.SIGINT) == 0
 
 
@@ -190,11 +191,12 @@ def test_foreign_names_stay_inside_the_target(windows, tmp_path: Path) -> None:
 
 def test_linux_follows_the_output_of_a_windows_command(windows) -> None:
     (endpoint,) = free_endpoints(1)
-    follower = windows.start_on_linux("feed", "follow", "nul", "--json", "--peer", endpoint)
+    own_curve_key(windows.home / "state")  # with the file mode of Linux
     publisher = windows.start(
         "feed", "publish", "nul", "--command", "echo %OS%", "--every", "1s", "--listen", endpoint
     )
     publisher.next()
+    follower = windows.start_on_linux("feed", "follow", "nul", "--json", "--peer", endpoint)
     follower.wait_for('"value":"Windows_NT"')
     assert publisher.end(signal.SIGINT) == 0
 

@@ -119,7 +119,7 @@ def _serve_dashboard(grid: DemoGrid, stack: ExitStack) -> None:
         click.echo(f"The demo begins when you open {url}")
         started.append(app)
 
-    target = GridTarget(Path("web.state"), 0, trackers=grid.tracker_endpoints)
+    target = GridTarget(_make_state_dir("web"), 0, trackers=grid.tracker_endpoints)
     options, stop = WebOptions(("127.0.0.1", 0), owner="demo"), StopToken()
     server = stack.enter_context(ThreadPoolExecutor(1)).submit(serve, target, options, announce, stop)
     stack.callback(server.result)
@@ -128,6 +128,17 @@ def _serve_dashboard(grid: DemoGrid, stack: ExitStack) -> None:
         if server.done():
             server.result()
         grid.pause()
+
+
+def _make_state_dir(name: str) -> Path:
+    """Where the system cannot name accounts, as on macOS and Windows, nodes know each other by one key."""
+    from zlb.drivers import curve
+    from zlb.drivers.secret_files import create_secret
+
+    path = Path(f"{name}.state")
+    if curve.find_local_secret(default_state_dir()):
+        create_secret(path / curve.FILE, (default_state_dir() / curve.FILE).read_bytes)
+    return path
 
 
 class DemoGrid:
@@ -161,7 +172,7 @@ class DemoGrid:
         os.environ["ZLB_TRACKERS"] = ",".join(at[name] for name in TRACKERS)
         for name in PEERS:
             lent = "--slots", "1", "--nice", "0"  # the size of the range assumes this process's priority
-            self._start(name, "peer", "--state-dir", f"{name}.state", "--listen", at[name], *lent)
+            self._start(name, "peer", "--state-dir", str(_make_state_dir(name)), "--listen", at[name], *lent)
         self._trackers = Trackers(
             self.tracker_endpoints, state_dir=default_state_dir(), unwanted=lambda: not self._left.empty()
         )
