@@ -7,7 +7,7 @@ messages the test notes whether they would have reached the node.
 import re
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from queue import SimpleQueue
 from typing import get_args
@@ -136,12 +136,13 @@ class Service:
                 socket.curve_serverkey = self.curve.public
                 socket.curve_publickey, socket.curve_secretkey = curve
             socket.connect(self.bus.listen)
-            if caller.certified:
-                socket.send(
-                    codec.encode(Credential(GRID.certify("c", caller.certified, curve, caller.expires_s)))
-                )
             name = name_node("c", curve.public, f"n{next(_numbers)}")
-            socket.send(codec.encode(Hello(name, 1, self.bus.listen, "", "", software=CURRENT)))
+            greeting = [Hello(name, 1, self.bus.listen, "", "", software=CURRENT)]
+            if caller.certified:
+                greeting.insert(0, Credential(GRID.certify("c", caller.certified, curve, caller.expires_s)))
+            with suppress(zmq.Again):  # once its key is refused, a socket takes no message, and would block
+                for message in greeting:
+                    socket.send(codec.encode(message), zmq.DONTWAIT)
             yield socket, name
 
     def try_sending(self, socket: zmq.Socket, *messages) -> tuple[bool, set[type]]:
