@@ -211,6 +211,11 @@ def is_users_path(path: str) -> bool:
     return not is_in_environment(absolute)
 
 
+def names_a_host(path: str) -> bool:
+    """Test a path from a peer with this first: on Windows, even a `stat` would connect to that host."""
+    return path.startswith((r"\\", "//"))
+
+
 def lies_in_hidden_directory(directory: str, working_directory: str) -> bool:
     """Libraries keep their caches there. The parents of the working directory do not count. Both are absolute."""
     names = set(directory.split(os.sep)) - set(working_directory.split(os.sep))

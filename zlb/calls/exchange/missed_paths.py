@@ -28,13 +28,18 @@ def find_missed_path(notices: Iterable[str]) -> str:
 
 
 def _find_here(encoded: str) -> str:
-    from zlb.workspace.outside_paths import is_empty_directory, is_users_path, lies_in_hidden_directory
+    from zlb.workspace.outside_paths import (
+        is_empty_directory,
+        is_users_path,
+        lies_in_hidden_directory,
+        names_a_host,
+    )
 
     try:
         path = os.path.expanduser(os.fsdecode(bytes.fromhex(encoded)))
     except ValueError:  # a peer has made it up
         return ""
-    if path.startswith((r"\\", "//")):  # on Windows, a `stat` would connect there
+    if names_a_host(path):
         return ""
     if not os.path.exists(path) or not is_users_path(path) or is_empty_directory(path):
         return ""

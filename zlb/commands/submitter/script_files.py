@@ -116,15 +116,16 @@ class _NameSearch:
         imports = IMPORT_LINE.findall(_MODULE_OPTION.sub(rb"\nimport \1, __main__\n", code))
         modules = re.findall(r"\w+", b" ".join(imports).decode(errors="replace"))
         text = code.decode(errors="replace")
-        self._names.update(_NAME.findall(text), modules, (f"{module}.py" for module in modules))
+        words = _NAME.findall(text)
+        self._names.update(words, modules, (f"{module}.py" for module in modules))
         if folder:
-            self._source_names.update(_NAME.findall(text))
+            self._source_names.update(words)
         self._modules.update(modules)
         self._sourced.update(_SOURCED.findall(text))
         if is_python:
             self._add_build_files(_FIRST_WORD_OF_STRING.findall(text))  # docstrings say "make" too
         else:
-            self._add_build_files(_NAME.findall(text))
+            self._add_build_files(words)
             self._add_required_modules(text)
         for path in map(os.path.expanduser, set(_ABSOLUTE_PATH.findall(text))):
             self._add_folder(os.path.dirname(path) if os.path.isfile(path) else path)

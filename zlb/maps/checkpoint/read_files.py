@@ -14,7 +14,7 @@ from zlb.calls.program.common.read_reports import list_reads
 from zlb.core.limits import WATCHED_READS_MAX
 from zlb.maps.checkpoint.result_keys import ResultKey
 from zlb.maps.checkpoint.watched_inputs import FILE, READ, Records, describe_read, find_file
-from zlb.workspace.outside_paths import is_users_path, lies_in_hidden_directory
+from zlb.workspace.outside_paths import is_users_path, lies_in_hidden_directory, names_a_host
 from zlb.workspace.project_paths import is_within
 
 
@@ -54,9 +54,7 @@ class ReadFiles:
         return bool(written)
 
     def _is_input(self, path: str) -> bool:
-        if not os.path.isabs(path) or path.startswith(
-            (r"\\", "//")
-        ):  # on Windows, a `stat` would connect there
+        if not os.path.isabs(path) or names_a_host(path):
             return False
         if lies_in_hidden_directory(os.path.dirname(path), self._directory):
             return False
