@@ -95,6 +95,8 @@ class Oracle(Player):
             reasons += ("several items have written the same lines",)
         if self.scenario.may_miss_path:
             reasons += ("--include |include=",)
+        if self.scenario.may_miss_path and self.work.outside == "variable":  # only an include moves it
+            reasons += ("variable HOME, which has another value",)
         if self.work.shared_use and self.scenario.mode.has_standby:
             reasons += ("both machines may write",)
         if self.work.own_path == "hidden":

@@ -295,9 +295,8 @@ class Night:
             for number, slots in enumerate(SLOTS)
         }
         rng.choice(list(self.peers.values())[:-3]).is_broken = True
-        program = Mock(
-            capture=lambda *_: NO_PROGRAM, extend=lambda *_: NO_PROGRAM, setup=RunSetup(), places={}
-        )
+        program = Mock(setup=RunSetup(), places={}, reports=None)
+        program.capture = program.extend = lambda *_: NO_PROGRAM
         self.queue = CallQueue(self._start_runner, program)
 
     def _start_runner(self, feed: Callable, _on_output: object) -> SimulatedRunner:
