@@ -128,3 +128,13 @@ def test_other_searches_in_vain_are_no_failure(far, monkeypatch):
         with pytest.raises(FileNotFoundError):
             grid.submit(os.scandir, "raw").result()
         assert grid.submit(make_search("walk"), zlb.File("raw")).result()
+
+
+@pytest.mark.parametrize(("volunteers", "verify"), [(False, "spot:1"), (True, None)])
+def test_a_result_that_is_data_does_not_count_after_a_missed_path(far, volunteers, verify):
+    write("raw/a.txt")
+    with zlb.Grid(far.endpoint, volunteers=volunteers) as grid:
+        checked = grid.options(verify=verify) if verify else grid
+        with pytest.raises(zlb.JobFailed, match="raw, which exists here"):
+            checked.submit(make_search("glob"), "raw").result()
+        assert checked.submit(make_search("glob"), "nowhere").result() == []

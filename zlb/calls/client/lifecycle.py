@@ -43,6 +43,7 @@ from zlb.calls.client.call_states import (
 from zlb.calls.client.map_delivery import MapDelivery
 from zlb.calls.client.options import Options
 from zlb.calls.client.tally import format_error
+from zlb.calls.exchange.missed_paths import find_missed_path
 from zlb.calls.exchange.repeated_draws import find_repeated_draws
 from zlb.calls.packing.call_batch import NONE_ELIGIBLE, Batch, BatchEnd, Program, Returned
 from zlb.calls.packing.pickled_calls import (
@@ -570,7 +571,8 @@ class Call(ABC):
         return JobFailed(f"{text}: {error}")
 
     def _read_answer(self, batch: Batch, end: Returned) -> PeerAnswer:
-        from zlb.calls.client.answer_comparison import read_answer
+        """A missed path is that machine's failure, so a check goes on to a machine that may have it."""
+        from zlb.calls.client.answer_comparison import make_failure, read_answer
         from zlb.calls.packing.volunteer_results import DataResults
 
         data = batch.data or DataResults(end.results)
@@ -579,6 +581,10 @@ class Call(ABC):
         difference = answer.difference or (reports and reports.withheld.get(answer.where))
         if difference and (referee := self._queue.find_referee()):
             referee.note_difference(answer.where, difference)
+        has_users_disk = self._spec.options.hold_files is None
+        has_values = len(answer.errors) < len(answer.values)
+        if has_users_disk and has_values and (why := find_missed_path(answer.notices)):
+            return make_failure(answer.where, len(answer.values), JobFailed(why))
         return answer
 
     def _read_data(self, batch: Batch, end: Returned) -> None:

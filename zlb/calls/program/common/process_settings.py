@@ -76,5 +76,5 @@ class Settings(NamedTuple):
     reports_reads: bool = False
     """Whether the program has a checkpoint. See `read_reports.py`."""
     reports_lookups: bool = False
-    """For Python functions on trusted machines, without a project. See `worker/lookups.py`."""
+    """For Python functions on other machines, without a project. See `worker/lookups.py`."""
     warning_filters: Sequence[Filter] = ()

@@ -463,7 +463,7 @@ class ProgramTracker:
             home_folder=self._environment.home_folder,
             home_changes=self._environment.store_changes(self.env),
             unsent_variables=self._list_unsent(),
-            reports_lookups=not (self.project or self.env.has_volunteers),
+            reports_lookups=not self.project,
             zone=None if self.env.has_volunteers else (os.environ | self.env.read()).get("TZ"),
         )
 
