@@ -23,6 +23,7 @@ BODIES = {
     "tee": Body("cat {} | tee {.}.out", ("{.}.out",), "own"),
     "mode": Body("cp {} {}.out; chmod +x {}.out", ("{}.out",), "own"),
     "join": Body("mkdir -p out; cat ref {} > out/{#}", ("out/{#}",), "own"),
+    "wildcard": Body("cat refs/* {} | wc -l"),
     "directory": Body("mkdir -p r{#}; cp {} r{#}/copy", ("r{#}",), "own"),
     "split": Body("split -l1 {} {.}_", ("{.}_*",), "own"),
     "edit": Body("sed -i s/$/0/ {}", ("{}",), "input"),
@@ -158,6 +159,9 @@ class Commands(Work):
             return has_no_items and not (self.style or self.tag or self.mistake)
         return self.style not in ("no command", "-a", "-n1", "-l1") or self.source in (":::", "stdin")
 
+    def suits_release_0_7(self) -> bool:
+        return self.body_name != "wildcard" and super().suits_release_0_7()
+
     def suits_release_0_6(self) -> bool:
         has_new_source = self.source in ("-d", "--xapply", "table with --col-sep") or self.body_name in PIPES
         return not (has_new_source or self.has_tag_string or self.uses_slot or self.style == "-l1")
@@ -175,6 +179,8 @@ class Commands(Work):
             files |= self.list_inputs(disk)
         if self.body_name in ("join", "computed name"):
             files["ref"] = "ref\n"
+        if self.body_name == "wildcard":  # nothing sends these
+            files |= {"refs/a": "a\n", "refs/b": "b\n"}
         if self.body.writes in ("log", "common"):
             files[self.body.outputs[0]] = "old\n"
         return files

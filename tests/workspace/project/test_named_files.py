@@ -81,6 +81,51 @@ def test_a_command_for_volunteers_fails_if_it_names_a_withheld_file(name, is_ref
     assert bool(call.problem) == is_refused and not call.files
 
 
+def complete_sent(line, sends, has_volunteers=False):
+    plan = CommandPlan(CommandLine(line, sends=sends))
+    return NamedFiles(plan, has_volunteers, False, False).complete(("data",), 1, plan.make_call(("data",), 1))
+
+
+@pytest.mark.parametrize(
+    ("line", "sends", "added"),
+    [
+        ("cat data/* {}", ["settings"], ["data/a", "data/b"]),
+        ("cat {}/*", ["settings"], ["data/a", "data/b"]),
+        ("cat data/* {}", ["data/a"], ["data/b"]),
+        ("cat data/* {}", ["data"], []),
+        ("cat * ./* {}", ["data/a"], []),
+        ("sed 's/.*/x/' {}", ["settings"], []),
+    ],
+)
+def test_a_wildcard_with_a_directory_adds_its_unsent_files(line, sends, added):
+    assert [file.name for file in complete_sent(line, sends).files] == added
+
+
+@pytest.mark.parametrize(("wildcard", "is_refused"), [("data/a*", False), ("data/*.key", True)])
+def test_a_command_for_volunteers_fails_if_its_wildcard_matches_a_withheld_file(wildcard, is_refused):
+    write_files(SECRETS)
+    assert bool(complete_sent(f"cat {wildcard}; echo {{}}", ["data"], True).problem) == is_refused
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("word", ["refs/a.ref", "refs/*.ref", "refs/{/}.ref", "refs/{/}.*"])
+def test_a_checkpoint_watches_the_files_that_are_sent_because_the_line_names_them(word):
+    def run(*options):
+        line = f"cat {{}} {word} | tee {{}}.out"
+        sends = "--send", "{}", "--return", "{}.out"
+        return zlb_run("--checkpoint", "c.db", *sends, *options, line, ":::", "data/a")
+
+    write_files({"data/a": "1", "refs/a.ref": "2"})
+    assert run().out == "12"
+    assert "came from c.db" in run().err
+    write_files({"data/a": "3"})
+    assert run().out == "32"
+    write_files({"refs/a.ref": "4"})
+    refused = run()
+    assert refused.code and "refs/a.ref" in refused.err
+    assert run("--if-changed", "restart").out == "34"
+
+
 def test_common_files_for_volunteers_leave_out_what_a_project_would():
     write_files(SECRETS)
     for has_volunteers, count in ((True, len(PUBLIC)), (False, len(PUBLIC) + 4)):

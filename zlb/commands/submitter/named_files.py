@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class NamedFile(File):
-    """A file that is sent because a command names it. It may be an old output, so no checkpoint's key has it."""
+    """A file that is sent because a command names it. It may be an old output, so a checkpoint only watches it."""
 
 
 class NamedFiles:
@@ -51,11 +51,8 @@ class NamedFiles:
             paths = self._list_omitted(item, number, self._plan.project.named)
         else:
             paths = self._list_unsent(item, number, call)
-        sent = [file for file in (*call.files, *self._plan.transfers.common) if isinstance(file, File)]
         added = []
-        for path in dict.fromkeys(paths):
-            if any(self._brings(file, path) for file in sent):
-                continue
+        for path in self._drop_sent(dict.fromkeys(paths), call.files):
             if self._has_volunteers or _is_hidden(path):
                 whom = "volunteers get nothing unasked" if self._has_volunteers else "it is hidden"
                 remedy = f"add --send {shlex.quote(path)}"
@@ -70,6 +67,29 @@ class NamedFiles:
             return call
         returns = OutputPatterns(()) if call.returns == () else call.returns
         return call._replace(files=[*call.files, *added], returns=returns)
+
+    def list_common(self) -> list[str]:
+        """Without a project: return the paths that all items name, and that no common `--send` brings."""
+        return [*self._drop_sent(self._plan.common_inputs), *self._common_matches]
+
+    def list_own(self, item: Item, number: int, call: CommandCall) -> list[str]:
+        """Without a project: return the paths that only this item names, and that it neither sends nor returns."""
+        words = self._list_words(item, number)
+        patterns = call.returns.patterns if call.returns else ()
+        declared = {*patterns, *(file.name for file in call.files if isinstance(file, File))}
+        others = [word for word in words if word not in declared]  # usually none, which saves system calls
+        others += _expand_in_folders(word for word in others if word not in item)
+        inputs = (path for path in others if not matches(place_path(path), patterns))
+        return list(self._drop_sent(inputs, call.files))
+
+    @cached_property
+    def _common_matches(self) -> list[str]:
+        """The files that wildcards matched when the run began, unless a common `--send` brings them."""
+        return list(self._drop_sent(_expand_in_folders(self._plan.common_inputs)))
+
+    def _drop_sent(self, paths: Iterable[str], own: Iterable[object] = ()) -> Iterator[str]:
+        sent = [file for file in (*own, *self._plan.transfers.common) if isinstance(file, File)]
+        return (path for path in paths if not any(self._brings(file, path) for file in sent))
 
     def _brings(self, file: File, path: str) -> bool:
         """A directory for volunteers lacks some of its entries."""
@@ -99,12 +119,9 @@ class NamedFiles:
     def _list_unsent(self, item: Item, number: int, call: CommandCall) -> Iterator[str]:
         """An existing output is not sent, and an absolute path is a requirement."""
         patterns = call.returns.patterns if call.returns else ()
-        files = (file.name for file in call.files if isinstance(file, File))
-        own = {*files, *patterns}  # most words, which then cost no system call
-        words = *self._plan.common_inputs, *self._list_words(item, number), *self._script_files
-        others = (word for word in words if word not in own and not os.path.isabs(word))
-        for word in filter(os.path.isfile, others):
-            if not matches(place_path(word), patterns):
+        common = *self._plan.common_inputs, *self._common_matches, *self._script_files
+        for word in *common, *self.list_own(item, number, call):
+            if not os.path.isabs(word) and os.path.isfile(word) and not matches(place_path(word), patterns):
                 yield os.path.normpath(word)
 
     @cached_property
@@ -149,6 +166,12 @@ def _open(path: str) -> NamedFile:
 def _expand(words: Iterable[str]) -> Iterator[str]:
     for word in filter(glob.has_magic, words):
         yield from filter(os.path.isfile, sorted(glob.iglob(word)))
+
+
+def _expand_in_folders(words: Iterable[str]) -> list[str]:
+    """Only those like `refs/*.txt`. A bare wildcard may be a tool's pattern, or mean the item's own scratch files."""
+    relative = (word for word in words if not os.path.isabs(word))
+    return list(_expand(word for word in relative if os.path.dirname(os.path.normpath(word))))
 
 
 def _is_hidden(path: str) -> bool:

@@ -189,11 +189,18 @@ class CommandRows:
 
     def list_own_inputs(self, number: int) -> list[str]:
         """For the checkpoint."""
-        return self._locate(self._plan.list_own_inputs(self.pending[number], number + 1))
+        item = self.pending[number]
+        if self._named_files and not self._plan.project:
+            return self._named_files.list_own(item, number + 1, self._plan.make_call(item, number + 1))
+        return self._locate(self._plan.list_own_inputs(item, number + 1))
 
     def list_common_inputs(self) -> list[str]:
         found = self._plan.script_files
-        return [*self._locate(self._plan.common_inputs), *map(_shorten, found.settings + found.data)]
+        if self._named_files and not self._plan.project:
+            named = self._named_files.list_common()
+        else:
+            named = self._locate(self._plan.common_inputs)
+        return [*named, *map(_shorten, found.settings + found.data)]
 
     def list_sources(self) -> list[str]:
         return list(map(_shorten, self._plan.script_files.sources))
