@@ -52,6 +52,7 @@ SCRIPTS = {
     "python3 -SB -m helper": {"helper.py": "print(EDITION)"},
     "(cd sub && bash helper.sh)": {"sub/helper.sh": "echo EDITION"},
     "bash main.sh": {"main.sh": '. "$(dirname "$0")/helper.sh"', "helper.sh": "echo EDITION"},
+    "bash computed.sh": {"computed.sh": '. "./$(echo help)er.sh"', "helper.sh": "echo EDITION"},
     "make -s": {"Makefile": "include helper.mk", "helper.mk": "all:\n\techo EDITION"},
     "perl -I. main.pl": {"main.pl": "use helper;", "helper.pm": 'print "EDITION\\n";'},
 }
@@ -139,6 +140,8 @@ class Commands(Work):
         has_directory = self.files == "workdir" or self.has_project
         if self.script and (not has_directory or self.style == "no command" or self.own_cat):
             return False
+        if self.script == "bash computed.sh" and not self.has_project:
+            return False  # zlb does not know of that file
         if self.shout_call.endswith("script") and not has_directory:
             return False
         if self.shout_call != "pipeline" and not self.lacking:

@@ -350,7 +350,8 @@ class CheckpointWarnsAfterAnEditToAnotherFile(Documented):
 
     @staticmethod
     def applies(scenario):
-        return scenario.morning.change == "edit code" and not scenario.morning.if_changed
+        is_refused = isinstance(scenario.work, Commands) and scenario.work.has_project
+        return scenario.morning.change == "edit code" and not (scenario.morning.if_changed or is_refused)
 
     def repeat(self):
         return require(self.do_missing_items(), r"checkpoint.*helper|helper.*checkpoint")

@@ -222,6 +222,15 @@ RARE_SCENARIOS = {
         "mode": "no-grid",
         "map": {"count": 3, "names": "duplicate", "body_name": "write"},
     },
+    "edited file with a computed name": {
+        "mode": "far-peer",
+        "project commands": {"checkpoint": True, "script": "bash computed.sh"},
+        "morning": {"again": "repeat", "change": "edit code"},
+    },
+    "a wildcard's files are not in --send": {
+        "mode": "far-peer",
+        "commands": {"body_name": "wildcard", "files": "sent"},
+    },
     "edited library": {
         "mode": "detached",
         "commands": {"checkpoint": True, "files": "workdir", "script": "bash main.sh"},

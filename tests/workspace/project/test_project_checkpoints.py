@@ -66,6 +66,33 @@ def test_the_changes_of_the_job_itself_do_not_count(is_detached):
     assert "before a change to the script work.sh" in run(*line).err
 
 
+@pytest.mark.parametrize("options", [(), ("--detach",), ("--dry-run",)])
+def test_an_edit_to_a_file_that_no_line_names_is_refused(options):
+    line = "cat $(cat {})", "one"
+    write_files({"one": "settings"})
+    assert run(*line).out == "x\n"
+    write_files({"settings": "y\n"})
+    refused = run(*line, *options)
+    assert (refused.code, refused.out) == (2, "")
+    assert "before a change to the file settings:" in refused.err
+    assert run(*line, "--if-changed", "restart").out == "y\n"
+    write_files({"settings": "z\n"})
+    assert run(*line, "--if-changed", "reuse").out == run(*line).out == "y\n"
+
+
+@pytest.mark.parametrize("source", [":::: list", "< list"])
+def test_edits_to_the_list_a_failed_input_and_the_own_log_are_not_refused(source):
+    def run_in_shell():
+        words = f"--project --checkpoint c.db -k 'grep -v bad data/{{}}' {source}"
+        return subprocess.call(f"{sys.executable} -m zlb run {words} >> log 2>&1", shell=True)
+
+    write_files({"list": "a\nb\n", "data/b": "bad\n", "data/c": "3\n", ".zlbignore": ""})
+    assert run_in_shell() == 6
+    write_files({"list": "a\nb\nc\n", "data/b": "2\n", ".zlbignore": "*.png"})
+    assert run_in_shell() == 0
+    assert "1 item came from c.db" in Path("log").read_text()
+
+
 def test_a_restart_takes_effect_unless_only_an_item_has_changed():
     line = "cat set* {}", "data/a data/b"
     restart = "--if-changed", "restart"

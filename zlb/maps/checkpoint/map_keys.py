@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.calls.client.options import Options
@@ -54,6 +54,8 @@ class CommandHooks(NamedTuple):
     """The directories of the packages that follow."""
     is_grouped: bool = False
     """Whether each item is a part of one input: a block of `--pipe`, or a group of `-n`."""
+    list_exempt: Callable[[], Iterable[str]] = tuple
+    """Returns the paths in a project whose edits do not concern all items."""
 
 
 def list_code(function: object, options: Options, program: ProgramTracker) -> dict[str, object]:

@@ -5,7 +5,8 @@ files an item reads, so there are two rules:
 
 * A result records the files that its arguments name (`ItemFiles`). That of `b.csv` is therefore computed again.
 * A version of the code has a *baseline*, with a `BaselineEntry` for each file at its first run. `config.toml` differs
-  from that, and no item accounts for it. So the result of `a.csv` is reused, with a warning that names `config.toml`.
+  from that, and no item accounts for it. A map reuses the result of `a.csv` with a warning, unless its calls were
+  seen to read `config.toml`. Nothing shows what commands read, so their run is refused: see `list_common_edits`.
 
 The job's own deliveries update the baseline, so its outputs are no changes. `baseline_format.py` has the stored types.
 A *name* is a path relative to the project's root, and *texts* are the strings among a call's arguments.
@@ -16,7 +17,7 @@ from __future__ import annotations
 import logging
 import os
 import threading
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 
@@ -107,6 +108,26 @@ class ProjectState:
             for files in table.read_item_files(db):
                 changed.difference_update(files.digests)
         return changed
+
+    def list_common_edits(
+        self, store: CheckpointDatabase, version: CodeVersion, list_exempt: Callable[[], Iterable[str]]
+    ) -> list[str]:
+        """Return the user's files that have other contents now, except those of stored items and the exempt paths.
+
+        Files that were added or deleted do not count: most are other items, or the outputs of another step.
+        """
+        table = BaselineTable(store, version)
+        with store.reading() as db:
+            baseline = table.read(db) or {}
+            originals = (name for name, entry in baseline.items() if entry.kind is BaselineKind.ORIGINAL)
+            edited = {name for name in originals if self.has_other_contents(name, baseline[name])}
+            if db is None or not edited:
+                return []
+            for files in table.read_item_files(db):
+                edited.difference_update(files.digests)
+        if edited:
+            edited -= self.list_names(list_exempt())
+        return [show_name(name, os.path.join(self.root, name)) for name in sorted(edited)]
 
     def list_names(self, texts: Iterable[str]) -> set[str]:
         """Return the names that these texts have if they are paths: those of a link and of its target."""
