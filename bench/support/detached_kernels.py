@@ -65,8 +65,7 @@ def measure_growth(slices: int) -> dict[str, float]:
     paths = os.pathsep.join(filter(None, [os.getcwd(), os.environ.get("PYTHONPATH")]))
     with patch.dict(os.environ, PYTHONPATH=paths), _start_servers() as (tracker, servers):
         accepted = _run(*SEARCH, f"--range=:{2 * slices + 10**5}", "--chunk=1", "--detach", tracker)
-        servers.append(_find_runner(json.loads(accepted)["job"]))
-        samples = []
+        samples: list[tuple[int, int]] = []
         done = 0
         while done < slices:
             time.sleep(min(10, slices / 1000))
@@ -75,6 +74,8 @@ def measure_growth(slices: int) -> dict[str, float]:
                 raise click.ClickException(f"the search has ended early: {status}")
             done = int(status["done"])
             if done >= WARM_SHARE * slices:
+                if not samples:
+                    servers.append(_find_runner(json.loads(accepted)["job"]))
                 samples.append((_measure_memory(servers), _measure_disk()))
         _run("cancel", tracker)
     memory, disk = zip(*samples, strict=True)
@@ -130,11 +131,11 @@ def _run_attached(tracker: str, seconds: float) -> int:
 
 
 def _find_runner(search: str) -> psutil.Process:
-    """An earlier search's runner may still be ending, and a new child has its parent's command line for a moment."""
+    """Both peers start one, because they share a state directory. Only the one that holds the search has threads."""
     words = {"zlb.sent.held.runner", str(JobFolder.locate(Path.cwd(), name_folder(search)).path)}
-    processes = psutil.process_iter(["cmdline", "create_time"])
+    processes = psutil.process_iter(["cmdline", "num_threads"])
     runners = [process for process in processes if words <= set(process.info["cmdline"] or ())]
-    return min(runners, key=lambda process: process.info["create_time"])
+    return max(runners, key=lambda process: process.info["num_threads"])
 
 
 def _measure_memory(processes: list[psutil.Process]) -> int:
