@@ -152,3 +152,17 @@ def test_a_directory_among_the_arguments_does_too(is_detached):
     with zlb.Grid(1, volunteers=True) as grid:
         results = grid.map(list_files, [zlb.File("data")], detach=is_detached)
         assert list(results.result() if is_detached else results) == [PUBLIC]
+
+
+def test_a_checkpoint_does_not_watch_what_is_sent_or_returned_anyway():
+    line = CommandLine("cat settings ref data/{} {}.out {}.in", sends=["settings", "data"], returns=["*.out"])
+    plan = CommandPlan(line)
+    named = NamedFiles(plan, False, False, False)
+    assert "ref" in named.list_common() and "settings" not in named.list_common()
+    assert named.list_own(("a",), 1, plan.make_call(("a",), 1)) == ["a.in"]
+
+
+def test_an_item_is_no_wildcard():
+    plan = CommandPlan(CommandLine("echo {}", sends=["settings"]))
+    item = ("data/*",)
+    assert not NamedFiles(plan, False, False, False).complete(item, 1, plan.make_call(item, 1)).files

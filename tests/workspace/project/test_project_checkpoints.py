@@ -134,3 +134,17 @@ def test_an_item_that_appends_to_its_file_runs_again_only_if_that_gets_other_con
         write_files({"data/a": text})
         assert "has changed" not in run(*line).err
         assert [Path("data", name).read_text() for name in "ab"] == [f"{text}more\n", "2\nmore\n"]
+
+
+def test_an_edit_to_the_file_of_an_item_that_is_left_out_is_not_refused():
+    run("cat {}", "data/a data/b")
+    write_files({"data/b": "3\n"})
+    assert run("cat {}", "data/a").out == "1\n"
+
+
+def test_an_edit_is_not_refused_before_any_item_has_succeeded():
+    line = "grep y $(cat {})", "one"
+    write_files({"one": "settings"})
+    assert run(*line).code == 6
+    write_files({"settings": "y\n"})
+    assert run(*line).out == "y\n"
