@@ -139,4 +139,4 @@ def test_a_result_that_is_data_does_not_count_after_a_missed_path(far, volunteer
             checked.submit(make_search("glob"), "raw").result()
         assert checked.submit(make_search("glob"), "nowhere").result() == []
         with pytest.raises(FileNotFoundError):
-            checked.submit(os.scandir, "raw").result()
+            checked.submit(lambda: os.scandir("raw")).result()

@@ -113,7 +113,7 @@ class MapCheckpoint(MapKeys, ResultWriter):
             versions = self._project.select_unchanged(store)
         self.choose_version(versions, store.counts, if_changed, store.name)
         self.version.last_run = last_run + 1
-        if self._project and self._hooks and if_changed == "error" and self.version.number in store.counts:
+        if self._project and self._hooks and if_changed == "error":
             edited = self._project.list_common_edits(store, self.version, self._hooks.list_exempt)
             if edited:
                 raise CodeChanged(store.name, [escape_controls(FILE + name) for name in edited])
