@@ -170,7 +170,7 @@ def _expand(words: Iterable[str]) -> Iterator[str]:
 
 def _expand_in_folders(words: Iterable[str]) -> list[str]:
     """Only those like `refs/*.txt`. A bare wildcard may be a tool's pattern, or mean the item's own scratch files."""
-    relative = (word for word in words if not os.path.isabs(word))
+    relative = (word for word in words if not os.path.isabs(word) and "\0" not in word)
     return list(_expand(word for word in relative if os.path.dirname(os.path.normpath(word))))
 
 
