@@ -426,7 +426,7 @@ def _edits_named_input(scenario: Scenario) -> bool:
     work = scenario.work
     is_named = (
         work.checkpoint
-        and not work.declares_files
+        and (not work.declares_files or (work.forgets_include and work.has_outside_items))
         and not (isinstance(work, Commands) and work.style == "no command")
     )
     return scenario.morning.change == "edit input" and is_named

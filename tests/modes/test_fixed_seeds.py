@@ -231,6 +231,16 @@ RARE_SCENARIOS = {
         "mode": "far-peer",
         "commands": {"body_name": "wildcard", "files": "sent"},
     },
+    "a job moves to a machine whose name is one of its labels": {
+        "mode": "far-keeper",
+        "project commands": {"count": 2, "visits": True, "has_labels": True},
+        "fault": {"kind": "keeper lost"},
+    },
+    "an item outside the project is edited": {
+        "mode": "no-grid",
+        "project commands": {"count": 2, "folder": "above", "checkpoint": True, "include": "forgotten"},
+        "morning": {"again": "repeat", "change": "edit input"},
+    },
     "edited library": {
         "mode": "detached",
         "commands": {"checkpoint": True, "files": "workdir", "script": "bash main.sh"},
