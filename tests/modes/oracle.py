@@ -91,6 +91,8 @@ class Oracle(Player):
             reasons += (
                 r"the project has changed in (project/)?list\b",
             )  # items may read the file that lists them
+            if self.work.halt:  # the run ends before it has seen that the new file is an item's
+                reasons += ("the project has changed in ",)
         if self.work.has_duplicates and (self.work.has_project or self.work.body.writes == "own"):
             reasons += ("several items have written the same lines",)
         if self.scenario.may_miss_path:
