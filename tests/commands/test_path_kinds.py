@@ -235,11 +235,12 @@ def test_an_item_that_lacks_a_program_is_not_repeated_without_its_input(
     (programs / "shout").chmod(0o755)
     monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
     (tmp_path / "in").write_text("last copy")
-    ended = zlb_run(*lab.option, "--project", f"{take}; echo | xargs shout", ":::", f"{tmp_path}/in")
+    line = f"{take}; echo | xargs shout"
+    ended = zlb_run(*lab.option, "--project", "--retries", "3", line, ":::", f"{tmp_path}/in")
     if is_repeated:
         assert (ended.code, ended.out, Path("a").read_text()) == (0, "done\n", "last copy")
     else:
-        assert ended.code == 6 and "shout: command not found" in ended.err
+        assert ended.code == 6 and "used up its input: shout: command not found" in ended.err
         assert [path.read_text() for path in tmp_path.glob("in.zlb-kept-*/a")] == ["last copy"]
 
 

@@ -101,6 +101,8 @@ class Oracle(Player):
             reasons += ("variable HOME, which has another value",)
         if self.work.shared_use and self.scenario.mode.has_standby:
             reasons += ("both machines may write",)
+        if self.work.shared_use and self.work.size > 1 << 20:
+            reasons += ("the item's files are larger than those that it has removed",)
         if self.work.own_path == "hidden":
             reasons += (r"\.settings differs from yours",)
         if self.scenario.mode.engine and self.scenario.mode.peer == "far" and isinstance(self.work, Commands):

@@ -241,6 +241,11 @@ RARE_SCENARIOS = {
         "project commands": {"count": 2, "folder": "above", "checkpoint": True, "include": "forgotten"},
         "morning": {"again": "repeat", "change": "edit input"},
     },
+    "items that have used up their input on a suspect peer": {
+        "mode": "far-peer",
+        "project commands": {"count": 6, "lacking": "one peer", "shared_use": "convert"},
+        "shape": {"peers": 2, "slots": 2},
+    },
     "edited library": {
         "mode": "detached",
         "commands": {"checkpoint": True, "files": "workdir", "script": "bash main.sh"},

@@ -43,6 +43,7 @@ from zlb.calls.client.call_states import (
 from zlb.calls.client.map_delivery import MapDelivery
 from zlb.calls.client.options import Options
 from zlb.calls.client.tally import format_error
+from zlb.calls.exchange.command_errors import USED_UP
 from zlb.calls.exchange.missed_paths import find_missed_path
 from zlb.calls.exchange.repeated_draws import find_repeated_draws
 from zlb.calls.packing.call_batch import NONE_ELIGIBLE, Batch, BatchEnd, Program, Returned
@@ -759,6 +760,8 @@ class Call(ABC):
         if attempt is None:
             return self._may_start_later(batch, end)
         if type(end) is Returned and end.interrupted and not batch.expired:  # somebody wants it to stop
+            return False
+        if type(end) is Returned and USED_UP in end.last_error:
             return False
         return should_repeat(self.history, attempt, self._spec.options.retries, self._spec.options.tries)
 

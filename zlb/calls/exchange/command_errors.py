@@ -6,6 +6,8 @@ from zlb.pickled_names import keep_name
 
 KILLED_BY_SIGNAL = "killed by signal"
 """Begins the text of such a failure in every release. Nothing else tells it from `exit 137`."""
+USED_UP = "not repeated, because it has used up its input"
+"""Begins the text of a failure whose machine is to blame, but whose next attempt could succeed with a wrong result."""
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
 """The exit codes of a shell."""
 FIRST_ROUND, LAST_ROUND = b"zlb\0round=1", b"zlb\0round=2"

@@ -7,7 +7,7 @@ import os
 from collections.abc import Sequence
 from copy import copy
 
-from zlb.calls.exchange.command_errors import NOT_FOUND
+from zlb.calls.exchange.command_errors import NOT_FOUND, USED_UP
 from zlb.calls.exchange.host_variables import is_at_home
 from zlb.commands.command_call import CommandResult
 from zlb.commands.released_forms import encode_failure
@@ -31,9 +31,10 @@ def judge(command: PreparedCommand, attempt: CommandAttempt) -> CommandResult:
     exit_code = ending.exit_code
     was_stopped = exit_code is None
     if attempt.unmet_need and not was_stopped:
-        if _can_repeat(command, attempt) and not _has_consumed_inputs(attempt):
+        is_used_up = attempt.has_stranded_files or _has_consumed_inputs(attempt)
+        if _can_repeat(command, attempt) and not is_used_up:
             raise copy(attempt.unmet_need)  # the original would form a reference cycle with the attempt
-        failure = str(attempt.unmet_need)
+        failure = f"{USED_UP}: {attempt.unmet_need}" if is_used_up else str(attempt.unmet_need)
         exit_code = NOT_FOUND
 
     if ending.stderr_ends:
