@@ -19,15 +19,16 @@ from support.common import print_table
 from support.vector_bound import trace_group
 
 from zlb.kernels.hashes.codegen import search_loop
-from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS, CpuVariant
 from zlb.kernels.hashes.functions.fips180 import SHA256
 from zlb.kernels.hashes.puzzles.chain import Stage
+from zlb.kernels.targets.native import VARIANTS
+from zlb.kernels.targets.target import Target
 
 TRIPLE = "aarch64-unknown-linux-gnu"
 ITERATIONS = 20
 
 
-def model_cycles(mca: str, core: str, variant: CpuVariant) -> float:
+def model_cycles(mca: str, core: str, variant: Target) -> float:
     spec = search_loop.LoopSpec(
         SHA256, (Stage("sha256"),), ((3,),), tail=False, word=7, versions=1, variant=variant
     )

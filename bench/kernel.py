@@ -50,7 +50,6 @@ from support.vector_bound import (
 from zlb.drivers.runtime import count_cores
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes import numba_functions
-from zlb.kernels.hashes.codegen import cpu_variants
 from zlb.kernels.hashes.codegen.message_rows import Layout
 from zlb.kernels.hashes.codegen.search_loop import LoopSpec
 from zlb.kernels.hashes.functions.fips180 import SHA256
@@ -59,6 +58,7 @@ from zlb.kernels.hashes.searching import variant_trials
 from zlb.kernels.hashes.searching.candidates_compiled import CompiledFinder
 from zlb.kernels.hashes.searching.search import HashSearch
 from zlb.kernels.interface import Pattern
+from zlb.kernels.targets import native
 
 HEADER = bytes(range(76))
 FIRST = 2**31
@@ -73,7 +73,7 @@ BLOCK_BYTES = 64
 NATIVE, NATIVE_S = "native sha256d", 2
 
 HEADER_PUZZLE = {"prefix": HEADER, "encoding": "u32le", "match": "bitcoin", "difficulty": 120}
-WAYS = (*[path.name for path in cpu_variants.list_supported()], cpu_variants.NUMBA)
+WAYS = (*[path.name for path in native.list_supported()], native.NUMBA)
 PATTERNS = tuple(Pattern(0xFFFFFFF, n) for n in range(4))
 ENCODINGS = ("u32be", "u32le", "u64be", "u64le", "dec", "hex")
 HEADLINE = ("sha256d", "sha256d, 4 versions", "sha256d by numba", "sha256 u32be", "sha256_batch")
@@ -119,16 +119,16 @@ class Searching:
 
     def compile(self) -> None:
         """Compile the search, and choose how many integers take about `seconds`."""
-        before = os.environ.get(cpu_variants.VARIABLE)
+        before = os.environ.get(native.VARIABLE)
         if self._path:
-            os.environ[cpu_variants.VARIABLE] = self._path
+            os.environ[native.VARIABLE] = self._path
         try:
             self._search = cast("HashSearch", load_kernel(self._kernel).prepare(self._params))
         finally:
             if self._path:
-                del os.environ[cpu_variants.VARIABLE]
+                del os.environ[native.VARIABLE]
             if before is not None:
-                os.environ[cpu_variants.VARIABLE] = before
+                os.environ[native.VARIABLE] = before
         self._search.expect_long_run()
         self._rate()  # the first call compiles
         self._count = int(max(self._rate() for _ in range(3)) * self.seconds / self._threads)
@@ -214,7 +214,7 @@ def openssl() -> float:
     return float(found[1]) * 1000 / BLOCK_BYTES
 
 
-def native(path: str) -> float:
+def time_miner(path: str) -> float:
     """Hashes a second of CPU time of a cpuminer or cpuminer-opt, for sha256d on one thread: they count by the clock."""
     command = [path, "--benchmark", "-a", "sha256d", "-t", "1", "-s", "1"]
     if "--hash-meter" in subprocess.run([path, "--help"], capture_output=True, text=True, check=False).stdout:
@@ -277,7 +277,7 @@ def measures(native_path: str | None) -> dict[str, Measure]:
     if not path.sha:
         found["vector operations"] = lambda: operations_a_second(path) * path.lanes
     # Four words of one message lie in a vector of the SHA instructions.
-    for one in cpu_variants.list_supported():
+    for one in native.list_supported():
         bound = (
             partial(sha_headers_a_second, replace(one, lanes=4))
             if one.sha
@@ -287,7 +287,7 @@ def measures(native_path: str | None) -> dict[str, Measure]:
     if shutil.which("openssl"):
         found["openssl"] = openssl
     if native_path:
-        found[NATIVE] = lambda: native(native_path)
+        found[NATIVE] = lambda: time_miner(native_path)
     return found
 
 
@@ -321,15 +321,15 @@ def figures(names: Iterable[str]) -> list[Figure]:
         Figure(f"{name} / hashlib loop", name, "hashlib sha256")
         for name in ("sha256 in a numba function", "sha256 by numba")
     ]
-    is_ternary = any(path.ternary for path in cpu_variants.list_supported())
-    for path in cpu_variants.list_supported():
+    is_ternary = any(path.ternary for path in native.list_supported())
+    for path in native.list_supported():
         if not path.cpu:  # compiled for all that this CPU can do
             path = replace(path, ternary=is_ternary)
         name, over = f"sha256d by {path.name}", f"instructions by {path.name}"
         slots = 1 if path.sha else count_slots(operations_a_hash(True, 3, 7), path) / path.lanes
         wanted.append(Figure(f"{name}: share of the bound", name, over, slots))
         wanted.append(Figure(f"{name} / native miner", name, NATIVE))
-    widest = next(path.name for path in cpu_variants.list_supported() if not path.sha)
+    widest = next(path.name for path in native.list_supported() if not path.sha)
     for way in WAYS:
         for kernel in ("sha256d", "sha256"):
             name = f"{kernel} by {way}"

@@ -23,9 +23,9 @@ from support import common
 
 from zlb.drivers.process_setup import prepare_process
 from zlb.kernels import load_kernel
-from zlb.kernels.hashes.codegen import cpu_variants
 from zlb.kernels.hashes.searching.search import HashSearch
 from zlb.kernels.interface import Pattern
+from zlb.kernels.targets import native
 
 PUZZLES: dict[str, tuple[str, dict[str, object]]] = {
     "sha256": ("sha256", {"difficulty": 120}),
@@ -84,7 +84,7 @@ def measure_loading(cache: str) -> tuple[float, float, float]:
 @click.command(help=__doc__)
 @common.options(rounds=5, seconds=0.5, of="Of each loop in a round.")
 def main(rounds: int, seconds: float, save: bool) -> None:
-    if cpu_variants.is_chosen():
+    if native.is_chosen():
         raise click.UsageError("unset ZLB_SIMD and NUMBA_DISABLE_JIT: this compares the defaults")
     ratios = {}
     for puzzle in PUZZLES:

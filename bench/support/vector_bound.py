@@ -22,12 +22,12 @@ from llvmlite import binding, ir
 from msgspec.structs import replace
 
 from zlb.kernels.hashes.codegen import search_loop
-from zlb.kernels.hashes.codegen.compile_cache import machine_for
-from zlb.kernels.hashes.codegen.cpu_variants import CpuVariant
 from zlb.kernels.hashes.codegen.llvm import I32, I64, declare, loop
 from zlb.kernels.hashes.codegen.partial_evaluation import Lanes, PartialEvaluator, Uniform, Word
 from zlb.kernels.hashes.functions.fips180 import SHA256
 from zlb.kernels.hashes.functions.hash_function import BLOCK_WORDS, compress
+from zlb.kernels.targets.native import machine_for
+from zlb.kernels.targets.target import Target
 
 REGISTERS = 12
 """Independent chains: more than latency times units, fewer than the registers of the smallest CPU."""
@@ -91,18 +91,18 @@ def operations_a_hash(twice: bool, varying: int, tested: int) -> Counter[str]:
     return counted
 
 
-def count_slots(counted: Counter[str], variant: CpuVariant) -> int:
+def count_slots(counted: Counter[str], variant: Target) -> int:
     """Return the instructions these operations take on a CPU that has none for rotations and three operands."""
     return sum(count if variant.ternary else SLOTS.get(name, 1) * count for name, count in counted.items())
 
 
-def operations_a_second(variant: CpuVariant) -> float:
+def operations_a_second(variant: Target) -> float:
     """Vectors a second through the units of one core: additions and exclusive ors that do not wait for each other."""
     rounds = [name for number in range(UNROLLED) for name in REGISTERS * (("add", "xor")[number % 2],)]
     return len(rounds) * turns_a_second(variant, rounds)
 
 
-def sha_headers_a_second(variant: CpuVariant) -> float:
+def sha_headers_a_second(variant: Target) -> float:
     """Block headers a second by SHA instructions if none of them waited for another."""
     return turns_a_second(variant, interleave(SHA_HEADER))
 
@@ -151,7 +151,7 @@ def count_instructions(spec: search_loop.LoopSpec) -> Counter[str]:
     return counted
 
 
-def bound_a_second(variant: CpuVariant, counted: Counter[str]) -> float:
+def bound_a_second(variant: Target, counted: Counter[str]) -> float:
     """How often a second one core could run these instructions at best."""
     mix = interleave({name: round(count * MIX_LENGTH / counted.total()) for name, count in counted.items()})
     if variant.sha:
@@ -159,7 +159,7 @@ def bound_a_second(variant: CpuVariant, counted: Counter[str]) -> float:
     return turns_a_second(variant, mix, opaque=True) * len(mix) / counted.total()
 
 
-def turns_a_second(variant: CpuVariant, names: Sequence[str], opaque: bool = False) -> float:
+def turns_a_second(variant: Target, names: Sequence[str], opaque: bool = False) -> float:
     """How often a second one core performs these instructions, in a loop whose independent chains take turns.
 
     With `opaque`, for x86 only, LLVM cannot merge two instructions of a chain.

@@ -5,21 +5,21 @@ import os
 import pytest
 
 from zlb.cli.commands import peer
-from zlb.kernels.hashes.codegen import cpu_variants
 from zlb.kernels.hashes.searching import search
+from zlb.kernels.targets import native
 
 
 @pytest.fixture(autouse=True)
 def chosen(monkeypatch):
     """The back end of each search that is prepared, while the environment asks for another one."""
-    names, read = [], cpu_variants.read_environment
+    names, read = [], native.read_environment
 
     def note_choice():
         names.append(read())
-        return cpu_variants.HASHLIB  # so that nothing is compiled
+        return native.HASHLIB  # so that nothing is compiled
 
     monkeypatch.setenv("ZLB_SIMD", "generic")
-    monkeypatch.setattr(cpu_variants, "read_environment", note_choice)
+    monkeypatch.setattr(native, "read_environment", note_choice)
     return names
 
 
@@ -41,7 +41,7 @@ def test_bench_measures_the_chosen_back_end(call, monkeypatch, tmp_path):
 
 
 def test_a_peer_serves_with_the_chosen_back_end(call, chosen, monkeypatch):
-    monkeypatch.setattr(peer, "serve", lambda *_: cpu_variants.read_environment())
+    monkeypatch.setattr(peer, "serve", lambda *_: native.read_environment())
     assert call("peer", "--simd", "numba").exit_code == 0
     assert chosen == ["numba"]
 
@@ -59,7 +59,7 @@ def test_a_search_on_peers_warns_that_the_option_has_no_effect(submit):
 
 
 def test_the_fallback_for_another_hash_is_announced(call, monkeypatch):
-    monkeypatch.setattr(cpu_variants, "read_environment", lambda: cpu_variants.NUMBA)
+    monkeypatch.setattr(native, "read_environment", lambda: native.NUMBA)
     search.warn_of_fallback.cache_clear()
     result = call("submit", "-a", "md5", "-d", "0", "-r", ":9", "--local", "1")
     assert result.stderr.count("numba supports only SHA-256; using llvmlite for md5") == 1

@@ -442,7 +442,7 @@ def test_dry_run_for_a_digest(submit: Call, measured: Measured) -> None:
 def test_kernels_say_what_takes_long(
     submit: Call, grid: Any, arguments: tuple[str, ...], said: list[str]
 ) -> None:
-    log = logging.getLogger("zlb.kernels.hashes.codegen.compile_cache")
+    log = logging.getLogger("zlb.kernels.targets.compile_cache")
 
     def script(job: Any) -> list[Any]:
         log.debug("how it went")

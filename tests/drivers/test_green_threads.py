@@ -115,7 +115,7 @@ exec(sys.argv[1], vars(monkey))
 import gevent
 from zlb.kernels.functions import compiler_process, native_loop
 from zlb.kernels.functions.background import Background
-from zlb.kernels.hashes.codegen import compile_cache
+from zlb.kernels.targets import compile_cache
 
 gevent.sleep()  # starts the event loop
 spec = native_loop.FunctionSpec("0", "define i64 @kernel(i64 %frame) { ret i64 0 }")

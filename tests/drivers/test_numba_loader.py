@@ -16,8 +16,8 @@ from zlb.core.work import SearchRange
 from zlb.drivers import numba_loader
 from zlb.drivers.kernel_threads import Workers
 from zlb.drivers.lending import LendingPolicy
-from zlb.kernels.hashes.codegen import compile_cache, cpu_variants
 from zlb.kernels.hashes.searching import loop_tiers, search
+from zlb.kernels.targets import compile_cache, native
 from zlb.wire import values
 
 pytestmark = pytest.mark.slow
@@ -27,7 +27,7 @@ NUMBERS = range(10**9, 10**9 + 20_000)
 @pytest.fixture
 def start(monkeypatch):
     """Start slots for which every search is long. Return a function that has them search, and checks the hits."""
-    monkeypatch.delenv(cpu_variants.VARIABLE, raising=False)
+    monkeypatch.delenv(native.VARIABLE, raising=False)
     monkeypatch.setattr(numba_loader, "LONG_SEARCH_S", 1e-9)
     monkeypatch.setattr(loop_tiers, "QUICK_S", 0)
     started = []
@@ -108,7 +108,7 @@ def test_numba_is_not_loaded_in_vain(reason, start, monkeypatch):
     if reason == "short search":
         monkeypatch.setattr(numba_loader, "LONG_SEARCH_S", 3)
     if reason == "chosen back end":
-        monkeypatch.setenv(cpu_variants.VARIABLE, cpu_variants.LLVMLITE)
+        monkeypatch.setenv(native.VARIABLE, native.LLVMLITE)
     start("md5" if reason == "another hash" else "sha256", reason != "local search")(five_times())
     assert not loaded
 

@@ -11,7 +11,7 @@ from tests.kernels import wide_divisions
 from tests.modes.kernels import player
 from tests.modes.kernels.programs import DrawnKernel, draw_kernel
 from zlb.kernels.functions import native_loop
-from zlb.kernels.hashes.codegen import compile_cache
+from zlb.kernels.targets import compile_cache
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ from tests.kernels.text_kernels import SHA_BODIES, check_compiled, draw, play
 from tests.modes.kernels import player
 from zlb.kernels.functions import native_loop
 from zlb.kernels.functions.compiler import module, sha_routines
-from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS
+from zlb.kernels.targets.native import VARIANTS
 
 pytestmark = pytest.mark.slow
 compiled = text_kernels.compiled

@@ -20,7 +20,7 @@ from tests.modes.kernels.player import count_python_calls, review_at_once
 from tests.support.waiting import wait_until
 from zlb.kernels.function_kernel import prepare_promptly
 from zlb.kernels.functions import loop_choice, native_loop, sources
-from zlb.kernels.hashes.codegen import compile_cache
+from zlb.kernels.targets import compile_cache
 
 pytestmark = pytest.mark.slow
 
@@ -472,7 +472,7 @@ def test_the_compilers_process_holds_a_lock_and_ends_with_the_program(tmp_path):
     (tmp_path / "endless.py").write_text(
         dedent("""
             import os, threading
-            from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS
+            from zlb.kernels.targets.native import VARIANTS
 
             class Spec:
                 name, variant = "endless", VARIANTS["generic"]
@@ -503,7 +503,7 @@ def test_a_program_does_not_wait_for_a_compiler_that_it_keeps_out_of_llvm():
     program = """
         import atexit, threading
         from llvmlite import binding
-        from zlb.kernels.hashes.codegen import compile_cache
+        from zlb.kernels.targets import compile_cache
         compile_cache.EXIT_WAIT_S, may_begin, has_begun = 3600, threading.Event(), threading.Event()
         atexit.register(lambda: may_begin.set() or has_begun.wait())
         from zlb.kernels.functions.background import Background

@@ -23,11 +23,12 @@ from tests.support.skips import needs_programs
 from zlb.kernels.functions.compiler import module, sha_routines
 from zlb.kernels.functions.compiler.module import Frame
 from zlb.kernels.functions.native_loop import NativeLoop, optimise
-from zlb.kernels.hashes.codegen import compile_cache, cpu_variants, search_loop
-from zlb.kernels.hashes.codegen.cpu_variants import VARIABLE, VARIANTS
+from zlb.kernels.hashes.codegen import search_loop
 from zlb.kernels.hashes.codegen.search_loop import FRAME, TEST_WORDS, LoopSpec
 from zlb.kernels.hashes.kernel import BLAKE2B, MD5, SHA1, SHA3_256, SHA256, SHA256D, SHA512, HashKernel
 from zlb.kernels.hashes.searching import search as hash_search
+from zlb.kernels.targets import compile_cache, native
+from zlb.kernels.targets.native import VARIABLE, VARIANTS
 
 ASSEMBLER, LINKER, EMULATOR = "aarch64-linux-gnu-as", "aarch64-linux-gnu-ld", "qemu-aarch64"
 TRIPLE = "aarch64-unknown-linux-gnu"
@@ -187,7 +188,7 @@ def test_arm_finds_what_hashlib_finds(
 
     monkeypatch.setattr(compile_cache, "load", load)
     monkeypatch.setattr(hash_search, "FEW", 0)
-    monkeypatch.setattr(cpu_variants, "list_supported", lambda: (VARIANTS["armsha"], VARIANTS["generic"]))
+    monkeypatch.setattr(native, "list_supported", lambda: (VARIANTS["armsha"], VARIANTS["generic"]))
     monkeypatch.setenv(VARIABLE, variant)
     found = kernel.prepare(params).search(20_000, 22_000, np.zeros(1, np.uint8), 2**40)
     check = kernel.checker(params)

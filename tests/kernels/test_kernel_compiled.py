@@ -14,9 +14,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from zlb.kernels.hashes.codegen import compile_cache, cpu_variants
 from zlb.kernels.hashes.kernel import SHA1, SHA256, SHA256D, HashKernel
 from zlb.kernels.interface import KernelError
+from zlb.kernels.targets import compile_cache, native
 
 pytestmark = pytest.mark.slow  # each way through the CPU is compiled
 
@@ -33,9 +33,9 @@ found = SHA256.prepare({"encoding": "u64be", "difficulty": 5}).search(1000, 1200
 print(*(hit.n for hit in found.hits))
 print(*(name for name in ("numba", "llvmlite") if name in sys.modules))
 """
-WAYS = [path.name for path in cpu_variants.list_supported()]
+WAYS = [path.name for path in native.list_supported()]
 TWO_WAYS = pytest.mark.skipif(
-    len(cpu_variants.choose_for_trials(sha256=True)) < 2,
+    len(native.choose_for_trials(sha256=True)) < 2,
     reason="not applicable: this CPU has but one way, which nothing is remembered of",
 )
 
@@ -49,7 +49,7 @@ def cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """An empty cache, in a process that is as good as new."""
     monkeypatch.setattr(compile_cache, "compile_loop", compile_once)
     monkeypatch.setenv(compile_cache.DIRECTORY_VARIABLE, str(tmp_path / "cache"))
-    monkeypatch.delenv(cpu_variants.VARIABLE, raising=False)
+    monkeypatch.delenv(native.VARIABLE, raising=False)
     monkeypatch.delenv("NUMBA_DISABLE_JIT", raising=False)
     forget(monkeypatch)
     return tmp_path / "cache"
@@ -73,9 +73,7 @@ def search(kernel: HashKernel = SHA256) -> list[int]:
 
 def process(cache: Path, **environment: str) -> subprocess.Popen[str]:
     inherited = {
-        name: text
-        for name, text in os.environ.items()
-        if name not in (cpu_variants.VARIABLE, "NUMBA_DISABLE_JIT")
+        name: text for name, text in os.environ.items() if name not in (native.VARIABLE, "NUMBA_DISABLE_JIT")
     }
     return subprocess.Popen(
         [sys.executable, "-c", PROGRAM],
@@ -180,7 +178,7 @@ def test_damaged_code_is_compiled_anew(
     monkeypatch: pytest.MonkeyPatch,
     damage: Callable[[bytes], bytes],
 ) -> None:
-    monkeypatch.setenv(cpu_variants.VARIABLE, WAYS[0])
+    monkeypatch.setenv(native.VARIABLE, WAYS[0])
     assert search() == HITS
     (file,) = files(cache, "*.o")
     sound = file.read_bytes()
@@ -212,7 +210,7 @@ def test_a_cache_that_cannot_be_written_is_one_warning(
     way: str | None,
 ) -> None:
     if way:
-        monkeypatch.setenv(cpu_variants.VARIABLE, way)
+        monkeypatch.setenv(native.VARIABLE, way)
     # A file is in the way, which also stops root.
     (tmp_path / "file").write_text("")
     monkeypatch.setenv(compile_cache.DIRECTORY_VARIABLE, str(tmp_path / "file" / "cache"))
@@ -237,7 +235,7 @@ def test_a_draft_that_cannot_be_put_in_place_is_removed(cache: Path, monkeypatch
 
 def obstruct(cache: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Have a folder where code should be."""
-    monkeypatch.setenv(cpu_variants.VARIABLE, WAYS[0])
+    monkeypatch.setenv(native.VARIABLE, WAYS[0])
     assert search() == HITS
     (file,) = files(cache, "*")
     file.unlink()
@@ -249,7 +247,7 @@ def obstruct(cache: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_process_does_not_exit_under_a_running_compilation() -> None:
     program = """
 import threading, time
-from zlb.kernels.hashes.codegen import compile_cache
+from zlb.kernels.targets import compile_cache
 
 def compile_slowly():
     with compile_cache._compiling:
@@ -267,7 +265,7 @@ has_begun.wait()
 def test_threads_compile_a_loop_once(
     cache: Path, records: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv(cpu_variants.VARIABLE, WAYS[0])
+    monkeypatch.setenv(native.VARIABLE, WAYS[0])
     with ThreadPoolExecutor(4) as threads:
         assert list(threads.map(lambda _: search(), range(8))) == [HITS] * 8
     assert compiling(records.text) == 1
@@ -293,29 +291,29 @@ def test_the_cache_is_among_the_users_caches(tmp_path: Path, monkeypatch: pytest
 def test_the_way_asked_for_is_gone(
     cache: Path, monkeypatch: pytest.MonkeyPatch, way: str, kernel: HashKernel
 ) -> None:
-    monkeypatch.setenv(cpu_variants.VARIABLE, way)
+    monkeypatch.setenv(native.VARIABLE, way)
     check = kernel.checker(PARAMS)
     assert search(kernel) == [n for n in NUMBERS if check(n)]
     (file,) = files(cache, "*")
     assert file.name.startswith(f"{kernel.name}-{way}-")
 
 
-@pytest.mark.parametrize("way", [*WAYS, cpu_variants.NUMBA])
+@pytest.mark.parametrize("way", [*WAYS, native.NUMBA])
 def test_sha1_goes_another_way_than_those_for_sha256(
     cache: Path, monkeypatch: pytest.MonkeyPatch, way: str
 ) -> None:
-    monkeypatch.setenv(cpu_variants.VARIABLE, way)
+    monkeypatch.setenv(native.VARIABLE, way)
     check = SHA1.checker(PARAMS)
     assert search(SHA1) == [n for n in NUMBERS if check(n)]
     (file,) = files(cache, "*")
-    sha256_only = way == cpu_variants.NUMBA or cpu_variants.VARIANTS[way].sha
-    taken = cpu_variants.choose_for_trials(sha256=False)[0].name if sha256_only else way
+    sha256_only = way == native.NUMBA or native.VARIANTS[way].sha
+    taken = native.choose_for_trials(sha256=False)[0].name if sha256_only else way
     assert file.name.startswith(f"sha1-{taken}-")
 
 
 @pytest.mark.parametrize("way", ["AVX2", "nonsense", "avx2 ", "sse2,avx2", "0", "x" * 5000, "a\nb", "é"])
 def test_a_way_that_there_is_not_is_refused_in_one_line(monkeypatch: pytest.MonkeyPatch, way: str) -> None:
-    monkeypatch.setenv(cpu_variants.VARIABLE, way)
+    monkeypatch.setenv(native.VARIABLE, way)
     with pytest.raises(KernelError) as refusal:
         SHA256.prepare(PARAMS)
     text = str(refusal.value)
@@ -328,8 +326,8 @@ def test_a_way_that_there_is_not_is_refused_in_one_line(monkeypatch: pytest.Monk
 def test_a_way_this_cpu_cannot_go_is_refused_in_one_line(
     monkeypatch: pytest.MonkeyPatch, kernel: HashKernel
 ) -> None:
-    monkeypatch.setattr(cpu_variants, "list_supported", lambda: (cpu_variants.VARIANTS["generic"],))
-    monkeypatch.setenv(cpu_variants.VARIABLE, "avx512")
+    monkeypatch.setattr(native, "list_supported", lambda: (native.VARIANTS["generic"],))
+    monkeypatch.setenv(native.VARIABLE, "avx512")
     with pytest.raises(
         KernelError, match=r"^ZLB_SIMD=avx512 is not supported by this CPU; it supports generic$"
     ):
@@ -341,7 +339,7 @@ def test_numba_told_not_to_compile_means_hashlib_unless_a_way_is_asked_for(
     cache: Path, monkeypatch: pytest.MonkeyPatch, way: str
 ) -> None:
     monkeypatch.setenv("NUMBA_DISABLE_JIT", "1")
-    monkeypatch.setenv(cpu_variants.VARIABLE, way)
+    monkeypatch.setenv(native.VARIABLE, way)
     assert search() == HITS
     assert [file.name.split("-")[1] for file in files(cache, "*")] == ([way] if way else [])
 
@@ -379,12 +377,12 @@ def test_arm_sha_instructions_are_detected(system, machine, features, variants, 
     monkeypatch.setattr("llvmlite.binding.get_host_cpu_features", lambda: features)
     monkeypatch.setattr("sys.platform", system)
     monkeypatch.setattr("platform.machine", lambda: machine)
-    assert [variant.name for variant in cpu_variants.list_supported.__wrapped__()] == variants
+    assert [variant.name for variant in native.list_supported.__wrapped__()] == variants
 
 
 @pytest.mark.parametrize("command", ["bench", "submit --local 1 -d 20"])
 def test_commands_refuse_an_unsupported_variant_in_one_line(command, tmp_path):
-    missing = next(name for name in cpu_variants.VARIANTS if name not in WAYS)
+    missing = next(name for name in native.VARIANTS if name not in WAYS)
     arguments = [sys.executable, "-m", "zlb", *command.split(), "--state-dir", tmp_path]
     ended = subprocess.run(
         arguments, env=os.environ | {"ZLB_SIMD": missing}, capture_output=True, text=True, check=False

@@ -12,8 +12,8 @@ import pytest
 from numba import njit
 from numba.core.errors import TypingError
 
-from zlb.kernels.hashes.codegen.cpu_variants import choose_for_trials
 from zlb.kernels.hashes.numba_functions import sha1, sha256, sha256_batch
+from zlb.kernels.targets.native import choose_for_trials
 
 pytestmark = pytest.mark.slow  # each way through the CPU is compiled
 

@@ -8,7 +8,7 @@ from llvmlite import ir
 
 from tests.support.processes import LOOP_FALLBACK
 from zlb.kernels import KernelError, load_kernel
-from zlb.kernels.hashes.codegen import compile_cache, cpu_variants, search_loop
+from zlb.kernels.hashes.codegen import search_loop
 from zlb.kernels.hashes.codegen.llvm import I32
 from zlb.kernels.hashes.codegen.message_rows import Layout
 from zlb.kernels.hashes.functions.fips180 import SHA256
@@ -19,9 +19,10 @@ from zlb.kernels.hashes.puzzles.matching import WordTest
 from zlb.kernels.hashes.searching import loop_proof, search
 from zlb.kernels.hashes.searching.candidates_compiled import CompiledFinder
 from zlb.kernels.interface import Pattern
+from zlb.kernels.targets import compile_cache, native
 
 pytestmark = pytest.mark.slow
-VECTORS = cpu_variants.list_by_preference(sha256=False)
+VECTORS = native.list_by_preference(sha256=False)
 WIDEST = VECTORS[0]
 TEST = WordTest(3, "little", Pattern(0xFF, 0))
 SAMPLES = (Pattern(0xFFFF, 0x1234),)
@@ -37,7 +38,7 @@ def forbid_fallback():
 @pytest.fixture(autouse=True)
 def new_process(tmp_path, monkeypatch):
     monkeypatch.setenv(compile_cache.DIRECTORY_VARIABLE, str(tmp_path))
-    monkeypatch.delenv(cpu_variants.VARIABLE, raising=False)
+    monkeypatch.delenv(native.VARIABLE, raising=False)
     monkeypatch.setattr(compile_cache, "_loaded", {})
     search.warn_of_fault.cache_clear()
 
@@ -84,7 +85,7 @@ def test_a_fault_in_one_lane_costs_no_hit_even_if_the_loop_comes_from_the_cache(
 
 
 def test_hashlib_searches_if_the_early_test_of_every_variant_is_faulty(monkeypatch, caplog):
-    monkeypatch.setattr(cpu_variants, "list_supported", lambda: (WIDEST,))
+    monkeypatch.setattr(native, "list_supported", lambda: (WIDEST,))
     miscompile(monkeypatch, [WIDEST], lambda _spec: 0)
     wanted = NUMBERS[WIDEST.lanes - 1]
     assert find({"digest": DIGESTS[wanted]}) == [wanted]
@@ -114,14 +115,14 @@ def test_a_loop_that_cannot_be_compiled_is_replaced_with_one_warning(broken, mon
 
 @pytest.mark.parametrize("name", ["llvmlite", WIDEST.name])
 def test_a_demanded_loop_that_cannot_be_compiled_is_an_error(name, monkeypatch):
-    monkeypatch.setenv(cpu_variants.VARIABLE, name)
+    monkeypatch.setenv(native.VARIABLE, name)
     break_compiler(monkeypatch, [WIDEST])
     with pytest.raises(KernelError, match="demands cannot be compiled"):
         find({"difficulty": 8})
 
 
 def test_a_demanded_loop_that_misses_hits_is_still_replaced(monkeypatch, caplog):
-    monkeypatch.setenv(cpu_variants.VARIABLE, WIDEST.name)
+    monkeypatch.setenv(native.VARIABLE, WIDEST.name)
     miscompile(monkeypatch, [WIDEST], lambda _spec: 0)
     wanted = NUMBERS[WIDEST.lanes - 1]
     assert find({"digest": DIGESTS[wanted]}) == [wanted]

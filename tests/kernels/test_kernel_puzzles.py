@@ -8,18 +8,18 @@ from msgspec.structs import replace
 
 from tests.modes.puzzles import DrawnPuzzle, draw_puzzle
 from zlb.kernels import KernelError, load_kernel
-from zlb.kernels.hashes.codegen import cpu_variants
 from zlb.kernels.hashes.codegen.digest_filter import DigestFilter
 from zlb.kernels.hashes.functions.ripemd160 import RIPEMD160
 from zlb.kernels.hashes.puzzles.encoding import describe_foreign_syntax, read_encoding
 from zlb.kernels.hashes.puzzles.matching import rule_for_list
 from zlb.kernels.interface import Pattern
+from zlb.kernels.targets import native
 
 NUMBERS = range(1_234_000, 1_237_000)
 GO_ON = np.zeros(1, np.uint8)
 SAMPLE = Pattern(0x7F, 5)
-VARIANTS = [variant.name for variant in cpu_variants.list_supported()]
-VECTORS = [name for name in VARIANTS if not cpu_variants.VARIANTS[name].sha]
+VARIANTS = [variant.name for variant in native.list_supported()]
+VECTORS = [name for name in VARIANTS if not native.VARIANTS[name].sha]
 
 
 def compare(puzzle, variant, monkeypatch):
@@ -65,7 +65,7 @@ def test_each_variant_looks_up_a_list_after_a_hex_stage(variant, monkeypatch):
     ("then", "planted"), [((), 1), pytest.param(("hex", "sha512"), 99, marks=pytest.mark.nightly)]
 )
 def test_loops_with_the_lanes_and_passes_of_avx512_on_any_cpu(then, planted, monkeypatch):
-    wide = replace(cpu_variants.VARIANTS["avx512"], cpu="", ternary=False)
+    wide = replace(native.VARIANTS["avx512"], cpu="", ternary=False)
     monkeypatch.setattr("zlb.kernels.hashes.searching.search.HashSearch._variant", wide)
     compare(DrawnPuzzle("sha1", then).plant(NUMBERS[-planted:]), "generic", monkeypatch)
 

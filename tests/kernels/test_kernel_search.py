@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from tests.support.stop_flags import stop_midway
 from zlb.kernels.hashes.bitcoin import header_params
-from zlb.kernels.hashes.codegen.cpu_variants import HASHLIB, NUMBA, VARIABLE, VARIANTS, list_supported
 from zlb.kernels.hashes.functions import fips180, fips202
 from zlb.kernels.hashes.functions.blake2b import BLAKE2B as BLAKE2B_TEXT
 from zlb.kernels.hashes.functions.ripemd160 import RIPEMD160
@@ -38,6 +37,7 @@ from zlb.kernels.hashes.puzzles.matching import Rule
 from zlb.kernels.hashes.searching import search as hash_search
 from zlb.kernels.hashes.searching.search import HashSearch
 from zlb.kernels.interface import Found, KernelError, Pattern
+from zlb.kernels.targets.native import HASHLIB, NUMBA, VARIABLE, VARIANTS, list_supported
 
 pytestmark = pytest.mark.slow  # each way through the CPU is compiled
 

@@ -22,8 +22,7 @@ from msgspec.structs import replace
 
 from zlb.calls.client.options import Options
 from zlb.kernels import KernelError, load_kernel
-from zlb.kernels.hashes.codegen import compile_cache, cpu_variants, partial_evaluation, search_loop
-from zlb.kernels.hashes.codegen.cpu_variants import NUMBA, SHANI_SHA1, VARIABLE, VARIANTS, list_supported
+from zlb.kernels.hashes.codegen import partial_evaluation, search_loop
 from zlb.kernels.hashes.codegen.message_rows import Layout
 from zlb.kernels.hashes.functions.fips180 import SHA1, SHA256, SHA512
 from zlb.kernels.hashes.functions.fips202 import SHA3_256
@@ -34,6 +33,8 @@ from zlb.kernels.hashes.puzzles.matching import WordTest
 from zlb.kernels.hashes.searching import loop_tiers
 from zlb.kernels.hashes.searching.candidates_compiled import CompiledFinder
 from zlb.kernels.interface import Found, Hit, Pattern
+from zlb.kernels.targets import compile_cache, native
+from zlb.kernels.targets.native import NUMBA, SHANI_SHA1, VARIABLE, VARIANTS, list_supported
 from zlb.membership.grid_target import GridTarget
 from zlb.search.grid_search import make_request
 
@@ -80,7 +81,7 @@ def declare_with_ternary(b, name, returns, *takes, declare=partial_evaluation.de
 def emulated_avx512(monkeypatch):
     supported = (*list_supported(), EMULATED)
     monkeypatch.setitem(VARIANTS, EMULATED.name, EMULATED)
-    monkeypatch.setattr(cpu_variants, "list_supported", lambda: supported)
+    monkeypatch.setattr(native, "list_supported", lambda: supported)
     monkeypatch.setattr(partial_evaluation, "declare", declare_with_ternary)
 
 
@@ -239,7 +240,7 @@ def test_the_fast_loop_is_compiled_only_for_a_long_search_and_then_kept(kernel, 
     monkeypatch.setattr(compile_cache, "load", lambda spec: called.append(spec) or load(spec))
     monkeypatch.setattr(loop_tiers, "QUICK_CALL_NUMBERS", 1001)
     monkeypatch.setitem(VARIANTS, "generic", replace(VARIANTS["generic"], slices=True))
-    monkeypatch.setattr(cpu_variants, "list_supported", lambda: (VARIANTS["generic"],))
+    monkeypatch.setattr(native, "list_supported", lambda: (VARIANTS["generic"],))
     monkeypatch.setenv(VARIABLE, "generic")
     monkeypatch.setenv(compile_cache.DIRECTORY_VARIABLE, str(tmp_path))
     params = {"encoding": "[a-z]:7", "difficulty": 1}
@@ -339,10 +340,10 @@ def test_searches_take_the_shortcuts(monkeypatch):
 @pytest.fixture
 def used_variants(monkeypatch):
     """Make SHA-1 searches prefer the SHA instructions where they may. Return the variants that they call."""
-    if VARIANTS["shani"] not in cpu_variants.list_supported():
+    if VARIANTS["shani"] not in native.list_supported():
         pytest.skip("not applicable: this CPU lacks the SHA instructions of x86")
     used = set()
-    monkeypatch.setattr(cpu_variants, "list_supported", lambda: (VARIANTS["avx2"], VARIANTS["shani"]))
+    monkeypatch.setattr(native, "list_supported", lambda: (VARIANTS["avx2"], VARIANTS["shani"]))
     monkeypatch.delenv(VARIABLE, raising=False)
     monkeypatch.setattr("zlb.kernels.hashes.searching.search.FEW", 0)
     monkeypatch.setattr(loop_tiers, "RETRY_S", 0)

@@ -2,14 +2,15 @@
 
 import pytest
 
-from zlb.kernels.hashes.codegen import cpu_variants, search_loop
-from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS
+from zlb.kernels.hashes.codegen import search_loop
 from zlb.kernels.hashes.codegen.message_rows import COLUMN_SLACK
 from zlb.kernels.hashes.functions.md5 import MD5
 from zlb.kernels.hashes.puzzle import read_puzzle
 from zlb.kernels.hashes.puzzles.chain import read_chain
 from zlb.kernels.hashes.searching import candidates_compiled
 from zlb.kernels.hashes.searching.search import HashSearch
+from zlb.kernels.targets import native
+from zlb.kernels.targets.native import VARIANTS
 
 pytestmark = pytest.mark.slow
 AVX512 = VARIANTS["avx512"]
@@ -35,14 +36,14 @@ def test_a_loop_whose_groups_are_larger_is_not_compiled(monkeypatch):
 )
 def test_only_avx512_of_the_listed_cpus_is_deep(cpu, variant, monkeypatch):
     monkeypatch.setattr("llvmlite.binding.get_host_cpu_name", lambda: cpu)
-    assert cpu_variants.is_deep.__wrapped__(VARIANTS[variant]) == ((cpu, variant) == ("znver5", "avx512"))
+    assert native.is_deep.__wrapped__(VARIANTS[variant]) == ((cpu, variant) == ("znver5", "avx512"))
 
 
-@pytest.mark.skipif(AVX512 not in cpu_variants.list_supported(), reason="not applicable: needs AVX-512")
+@pytest.mark.skipif(AVX512 not in native.list_supported(), reason="not applicable: needs AVX-512")
 @pytest.mark.parametrize("is_deep", [False, True])
 @pytest.mark.parametrize("name", ["md5", "sha1", "blake2b", "hash160"])
 def test_the_last_integer_of_a_row_is_found(name, is_deep, monkeypatch):
-    monkeypatch.setenv(cpu_variants.VARIABLE, "avx512")
+    monkeypatch.setenv(native.VARIABLE, "avx512")
     monkeypatch.setattr(candidates_compiled, "is_deep", lambda variant: is_deep)
     params, last = {"encoding": "[a-z]:7"}, 2 * 26**4 - 1
     (digest,) = read_puzzle(name, params | {"difficulty": 0}).digests([last])

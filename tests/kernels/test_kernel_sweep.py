@@ -19,10 +19,10 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
 
-from zlb.kernels.hashes.codegen.cpu_variants import HASHLIB, NUMBA, VARIABLE, list_supported
 from zlb.kernels.hashes.kernel import MD5, SHA1, SHA3_256, SHA256, SHA256D, SHA512
 from zlb.kernels.hashes.searching import candidates_compiled, loop_tiers, search
 from zlb.kernels.interface import Found, Hit, Pattern
+from zlb.kernels.targets.native import HASHLIB, NUMBA, VARIABLE, list_supported
 
 pytestmark = pytest.mark.slow  # each way through the CPU is compiled
 

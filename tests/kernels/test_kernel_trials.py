@@ -10,14 +10,14 @@ from unittest.mock import Mock
 import numpy as np
 import pytest
 
-from zlb.kernels.hashes.codegen import compile_cache, cpu_variants
 from zlb.kernels.hashes.functions.fips180 import SHA1, SHA256
 from zlb.kernels.hashes.kernel import SHA256 as KERNEL
 from zlb.kernels.hashes.searching import loop_tiers, variant_trials
 from zlb.kernels.hashes.searching.loop_tiers import RETRY_S, TIMED_NUMBERS, LoopTiers
 from zlb.kernels.hashes.searching.variant_trials import ROUNDS_MAX, ROUNDS_MIN, find_fastest
+from zlb.kernels.targets import compile_cache, native
 
-WIDE, SHA = (cpu_variants.VARIANTS[name] for name in ("avx2", "shani"))
+WIDE, SHA = (native.VARIANTS[name] for name in ("avx2", "shani"))
 
 
 class Machine:
@@ -51,7 +51,7 @@ class Machine:
 def cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """An empty cache, and nobody who asks for a way."""
     monkeypatch.setenv(compile_cache.DIRECTORY_VARIABLE, str(tmp_path / "cache"))
-    monkeypatch.delenv(cpu_variants.VARIABLE, raising=False)
+    monkeypatch.delenv(native.VARIABLE, raising=False)
     monkeypatch.delenv("NUMBA_DISABLE_JIT", raising=False)
     return tmp_path / "cache"
 
@@ -61,10 +61,10 @@ def machine(cache: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     """It has AVX2 and the SHA instructions, which are the faster ones."""
     made = Machine(avx2=0.013, shani=0.010, sse2=0.050)
 
-    def finder(_layout: object, _twice: bool, variant: cpu_variants.CpuVariant) -> Any:
+    def finder(_layout: object, _twice: bool, variant: native.Target) -> Any:
         return SimpleNamespace(find=lambda *_: made.run(variant.name))
 
-    monkeypatch.setattr(cpu_variants, "list_supported", lambda: (WIDE, SHA, cpu_variants.VARIANTS["sse2"]))
+    monkeypatch.setattr(native, "list_supported", lambda: (WIDE, SHA, native.VARIANTS["sse2"]))
     monkeypatch.setattr(variant_trials, "CompiledFinder", finder)
     monkeypatch.setattr(variant_trials, "cpu_clock", getattr(made, variant_trials.cpu_clock.__name__))
     return made
@@ -115,8 +115,8 @@ def test_where_there_is_one_way_nothing_is_tried(cache: Path, machine: Machine) 
 def test_a_way_asked_for_is_neither_tried_nor_remembered(
     cache: Path, machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for path in cpu_variants.list_supported():
-        monkeypatch.setenv(cpu_variants.VARIABLE, path.name)
+    for path in native.list_supported():
+        monkeypatch.setenv(native.VARIABLE, path.name)
         assert find_fastest(SHA256) is path
     assert not machine.tried
     assert not cache.exists()
@@ -141,7 +141,7 @@ def test_the_choice_is_remembered(cache: Path, machine: Machine) -> None:
 
 def test_a_choice_of_earlier_versions_does_not_count(cache: Path, machine: Machine) -> None:
     # They looked at the clock on the wall, and named the file like this.
-    old = cache / f"path-sha256-{compile_cache.fingerprint(repr(compile_cache.host()))}.json"
+    old = cache / f"path-sha256-{compile_cache.fingerprint(repr(native.host()))}.json"
     cache.mkdir()
     old.write_text(json.dumps({"variant": "avx2", "seconds": {"avx2": 0.013, "shani": 0.090}}))
     assert find_fastest(SHA256) is SHA
@@ -169,13 +169,13 @@ def test_a_memory_that_makes_no_sense_is_made_anew(cache: Path, machine: Machine
 
 
 @pytest.mark.skipif(
-    len(cpu_variants.choose_for_trials(sha256=True)) < 2, reason="not applicable: this CPU has but one way"
+    len(native.choose_for_trials(sha256=True)) < 2, reason="not applicable: this CPU has but one way"
 )
 def test_ways_are_really_tried(cache: Path) -> None:
     best = find_fastest(SHA256)
     (file,) = cache.glob("*.json")
     seconds = json.loads(file.read_text())["seconds"]
-    assert list(seconds) == [path.name for path in cpu_variants.choose_for_trials(sha256=True)]
+    assert list(seconds) == [path.name for path in native.choose_for_trials(sha256=True)]
     assert all(0 < each < 10 for each in seconds.values())
     assert seconds[best.name] == min(seconds.values())
     # What the trials compiled is what most searches need.

@@ -8,16 +8,17 @@ from llvmlite import ir
 
 from zlb.core.text_input import WORD_PATTERNS
 from zlb.kernels import load_kernel
-from zlb.kernels.hashes.codegen import compile_cache, cpu_variants, text_scan, word_loop
+from zlb.kernels.hashes.codegen import text_scan, word_loop
 from zlb.kernels.hashes.codegen.llvm import I64
 from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.kernels.hashes.puzzles.chain import read_chain
 from zlb.kernels.hashes.searching import words
 from zlb.kernels.hashes.searching.words_compiled import TEXT_BYTES_MAX, WordLoop
+from zlb.kernels.targets import compile_cache, native
 from zlb.kernels.word_lists import search_part
 
 pytestmark = pytest.mark.slow
-VECTORS = cpu_variants.list_by_preference(sha256=False)
+VECTORS = native.list_by_preference(sha256=False)
 WORDS = [Random(size).randbytes(size).replace(b"\n", b"\0") for size in Random(1).sample(range(301), 301)]
 CHAINS = [
     *({"name": name} for name in HASHES),
@@ -29,7 +30,7 @@ CHAINS = [
 
 @pytest.fixture(autouse=True)
 def new_finders(monkeypatch):
-    monkeypatch.delenv(cpu_variants.VARIABLE, raising=False)
+    monkeypatch.delenv(native.VARIABLE, raising=False)
     words.get_finder.cache_clear()
 
 
@@ -81,7 +82,7 @@ def assert_agrees(listed, algo="md5", **params):
 
 @pytest.mark.parametrize("algo", ["md5", "sha3_256", pytest.param("sha512", marks=pytest.mark.nightly)])
 def test_each_kind_of_test_has_the_hits_of_hashlib(monkeypatch, algo):
-    monkeypatch.setenv(cpu_variants.VARIABLE, "llvmlite")
+    monkeypatch.setenv(native.VARIABLE, "llvmlite")
     digest = hashlib.new(algo, WORDS[7]).digest()
     assert assert_agrees(WORDS, algo, digest=digest)
     assert not assert_agrees(WORDS, algo, digest=b"?" + digest[1:])  # only hashlib tells the difference
@@ -90,14 +91,14 @@ def test_each_kind_of_test_has_the_hits_of_hashlib(monkeypatch, algo):
 
 
 def test_odd_parts_have_the_hits_of_hashlib(monkeypatch):
-    monkeypatch.setenv(cpu_variants.VARIABLE, "llvmlite")
+    monkeypatch.setenv(native.VARIABLE, "llvmlite")
     for listed in [b""] * 999, [b""], [b"a"], [b"a" * TEXT_BYTES_MAX], [b"a" * TEXT_BYTES_MAX, b"b"]:
         assert assert_agrees(listed, difficulty=0)
 
 
 def test_short_lists_and_simd_hashlib_compile_nothing(warnings, monkeypatch):
     assert_agrees(WORDS, difficulty=2)
-    monkeypatch.setenv(cpu_variants.VARIABLE, "hashlib")
+    monkeypatch.setenv(native.VARIABLE, "hashlib")
     assert_agrees(WORDS * 4, difficulty=2)
     assert not compile_cache._loaded and not warnings
 

@@ -5,9 +5,9 @@ import sys
 import pytest
 
 from zlb.kernels import load_kernel
-from zlb.kernels.hashes.codegen import compile_cache
 from zlb.kernels.hashes.searching.search import HashSearch
 from zlb.kernels.switch_interval import LOADING_S, SWITCH_INTERVAL
+from zlb.kernels.targets import compile_cache
 
 
 @pytest.fixture(autouse=True)

@@ -45,8 +45,8 @@ def test_a_loop_with_a_large_stack_frame_runs() -> None:
     """On Windows such code calls `__chkstk`, as the AVX-512 loops do."""
     from llvmlite import binding
 
-    from zlb.kernels.hashes.codegen.compile_cache import Loop, machine_for
-    from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS
+    from zlb.kernels.targets.compile_cache import Loop
+    from zlb.kernels.targets.native import VARIANTS, machine_for
 
     source = """define i64 @search(i64 %n) {
         %frame = alloca i64, i32 4096

@@ -23,7 +23,7 @@ from tests.modes.kernels.programs import DrawnKernel, draw_kernel
 from zlb.calls.packing.kernel_snapshots import take_snapshot
 from zlb.kernels.functions import loop_choice
 from zlb.kernels.functions.compiler import module
-from zlb.kernels.hashes.codegen.cpu_variants import list_supported
+from zlb.kernels.targets.native import list_supported
 
 ROUNDS_MAX = 8
 """The spans are searched again for as long as Python's part shrinks, so that widened code is compared too."""

@@ -27,7 +27,7 @@ def _choose(ctx: click.Context, _param: click.Parameter, name: str | None) -> st
     if name is None or ctx.resilient_parsing:
         return name
     from zlb.kernels import KernelError
-    from zlb.kernels.hashes.codegen.cpu_variants import VARIABLE, require_usable
+    from zlb.kernels.targets.native import VARIABLE, require_usable
 
     try:
         require_usable(name, "--simd")

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from llvmlite import binding
 
-from zlb.kernels.hashes.codegen import compile_cache
+from zlb.kernels.targets import compile_cache
 
 
 class Background(threading.Thread):

@@ -15,7 +15,7 @@ import threading
 import zlib
 
 from zlb.green_threads import find_popen, wait_for_child
-from zlb.kernels.hashes.codegen import compile_cache
+from zlb.kernels.targets import compile_cache
 
 log = logging.getLogger(__name__)
 

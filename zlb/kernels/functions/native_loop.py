@@ -23,8 +23,9 @@ from zlb.kernels.functions.compiler.program import Program
 from zlb.kernels.functions.compiler.routines import Routines
 from zlb.kernels.functions.compiler.values import Untranslatable
 from zlb.kernels.functions.loops import RECORDS_MAX, Batch, Runner
-from zlb.kernels.hashes.codegen import compile_cache
-from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS, CpuVariant
+from zlb.kernels.targets import compile_cache
+from zlb.kernels.targets.native import VARIANTS, machine_for
+from zlb.kernels.targets.target import Target
 
 IS_X86 = platform.machine() in ("x86_64", "AMD64")
 FILES_MAX = 1000
@@ -39,12 +40,12 @@ class FunctionSpec:
 
     digest: str
     text: str = field(repr=False, compare=False)
-    variant: CpuVariant = VARIANTS["generic"]
+    variant: Target = VARIANTS["generic"]
     name: str = "kernel"
     routines: Routines = field(default=Routines(), repr=False, compare=False)
 
     def build(self) -> str:
-        return optimise(self.text, compile_cache.machine_for(self.variant), self.routines.define())
+        return optimise(self.text, machine_for(self.variant), self.routines.define())
 
 
 def optimise(text: str, machine: Any, routines: str = "", may_vectorise: bool = True) -> str:
@@ -92,10 +93,10 @@ class NativeLoop:
         """They must live as long as their addresses."""
         self._addresses = np.array(list(map(_find_address, self.targets)), np.uint64)
         plan = program.flow.findings.plan
-        self.module = program.format_module(IS_X86 and not plan.is_for_browser)
+        self.module = program.format_module(IS_X86 and plan.target.is_native)
         text, routines, self._reasons, self.lanes = self.module
         digest = hashlib.sha256((text + repr(routines)).encode()).hexdigest()
-        variant = VARIANTS["generic"] if plan.is_for_browser else plan.variant
+        variant = plan.target if plan.target.is_native else VARIANTS["generic"]
         self._spec = FunctionSpec(digest, text, variant, routines=routines)
         self._may_outlive_search = may_outlive_search
 

@@ -21,11 +21,10 @@ from llvmlite import binding
 
 from zlb.kernels.functions.browser.runtime import add_runtime
 from zlb.kernels.functions.compiler.module import BLOCK, Frame, Module
-from zlb.kernels.functions.compiler.plans import BROWSER
 from zlb.kernels.functions.compiler.values import Untranslatable
 from zlb.kernels.functions.native_loop import NativeLoop, optimise
-from zlb.kernels.hashes.searching.webassembly import emit_sections, make_machine
 from zlb.kernels.lent_orders import RECORDS_MAX
+from zlb.kernels.targets.webassembly import BROWSER, emit_sections, make_machine
 
 IMAGE_AT = 1 << 20
 IMAGE_BYTES_MAX = 16 << 20

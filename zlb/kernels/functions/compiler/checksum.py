@@ -57,7 +57,7 @@ def add_trace(flow: Flow) -> None:
 
 
 def write_sum(plan: Plan, lanes: int) -> Sum:
-    if not plan.is_for_browser:
+    if not plan.target.proves_work:
         return Sum()
     words, mask = ("i64", "i1") if lanes == 1 else (f"<{lanes} x i64>", f"<{lanes} x i1>")
     reset = f"store {words} zeroinitializer, ptr {TRACE}"

@@ -22,7 +22,8 @@ from zlb.kernels.functions.compiler.values import (
     make_int,
     read_constant,
 )
-from zlb.kernels.hashes.codegen.cpu_variants import CpuVariant, detect_features
+from zlb.kernels.targets.native import detect_features
+from zlb.kernels.targets.target import Target
 
 EXACT_MAX = 2**53
 """Up to here every integer is a float, too."""
@@ -115,9 +116,10 @@ def take_root(flow: Flow, number: Value, kind: type) -> Value:
 
 def call_c(flow: Flow, name: str, *numbers: Value, kind: type = float) -> Value:
     """Call one of `C_FUNCTIONS`, `fmod` or `pow`. That goes by address, or LLVM would substitute its own."""
-    if not flow.findings.plan.is_for_browser:
+    target = flow.findings.plan.target
+    if target.is_native:
         result = _call_by_address(flow, name, numbers)
-    elif name == "fmod":  # the only one that is exact
+    elif name == "fmod" and target.has_exact_remainder:
         result = flow.emit(f"frem double {', '.join(to_double(flow, number) for number in numbers)}")
     else:
         what = "a power of floats (unlike math.sqrt)" if name == "pow" else f"math.{name}"
@@ -142,7 +144,7 @@ def raise_to(flow: Flow, base: Value, exponent: Value, kind: type) -> Value:
     way if the exact result is almost a tie, so it is still called then.
     """
     constant, by_pow = read_constant(exponent), partial(call_c, flow, "pow", base, exponent, kind=kind)
-    if constant not in (2, 0.5) or not _has_fma(flow.findings.plan.variant) or not _is_pow_accurate():
+    if constant not in (2, 0.5) or not _has_fma(flow.findings.plan.target) or not _is_pow_accurate():
         return by_pow()
     x = to_double(flow, base)
     if constant == 2:
@@ -165,7 +167,7 @@ def raise_to(flow: Flow, base: Value, exponent: Value, kind: type) -> Value:
 def fmod(flow: Flow, a: Value, b: Value) -> Value:
     """Return `math.fmod(a, b)`. With the right quotient, a fused multiply-add is exact, and ten times as fast."""
     by_fmod = partial(call_c, flow, "fmod", a, b)
-    if not _has_fma(flow.findings.plan.variant):
+    if not _has_fma(flow.findings.plan.target):
         return by_fmod()
     x, y = to_double(flow, a), to_double(flow, b)
     size, step = find_magnitude(flow, x), find_magnitude(flow, y)
@@ -188,10 +190,10 @@ def _measure_square_error(flow: Flow, root: str, square: str) -> str:
 
 
 @cache
-def _has_fma(variant: CpuVariant) -> bool:
+def _has_fma(target: Target) -> bool:
     """Without that instruction, LLVM would call a function that is not linked."""
-    if variant.cpu:
-        return "fma" in variant.needs
+    if target.cpu:
+        return "fma" in target.needs
     return platform.machine() in ("aarch64", "arm64") or detect_features().get("fma", False)
 
 

@@ -6,13 +6,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from zlb.kernels.functions.compiler.values import WORD_MAX, Int, Site
-from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS, CpuVariant
+from zlb.kernels.targets.native import VARIANTS
+from zlb.kernels.targets.target import Target
 
 ALL_INTEGERS = Int(0, WORD_MAX)
-BROWSER = CpuVariant(
-    "browser", 4, 1, "mvp", "+simd128,+bulk-memory,+sign-ext,+nontrapping-fptoint,+mutable-globals", ()
-)
-"""WebAssembly. It lacks a fused multiply-add, SHA instructions, and the C library whose rounding Python has."""
 
 
 @dataclass(frozen=True)
@@ -26,11 +23,6 @@ class Plan:
     has_text: bool = False
     """Whether text, hashes and seeded `random` are compiled. Only such code may get lanes."""
     has_lanes: bool = True
-    variant: CpuVariant = VARIANTS["generic"]
+    target: Target = VARIANTS["generic"]
     integers: Int = ALL_INTEGERS
     """Those that the code is given."""
-
-    @property
-    def is_for_browser(self) -> bool:
-        """Such code also has a checksum: see `checksum.py`."""
-        return self.variant is BROWSER

@@ -86,7 +86,7 @@ class Translator:
                 program = self._run_pass(findings)
                 if not program.flow.is_stale and items == [kind.item for kind in findings.lists.values()]:
                     self._confirm_stores(program)
-                    if plan.is_for_browser:
+                    if plan.target.proves_work:
                         checksum.add_trace(program.flow)
                     return program
             except Restart as restart:

@@ -13,12 +13,12 @@ from typing import Protocol
 
 from llvmlite import ir
 
-from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS, choose_for_trials, read_environment
 from zlb.kernels.hashes.codegen.llvm import I32, I64, POINTER, QUAD, load, locate, loop
 from zlb.kernels.hashes.codegen.partial_evaluation import Emitter, Lanes, Word
 from zlb.kernels.hashes.codegen.sha_instructions import COMPRESSORS
 from zlb.kernels.hashes.functions.fips180 import SHA256
 from zlb.kernels.hashes.searching.variant_trials import find_fastest
+from zlb.kernels.targets.native import VARIANTS, choose_for_trials, read_environment
 
 STREAMS = 4
 """The lanes that take turns. Two reach only three quarters of the rate."""
@@ -34,7 +34,7 @@ class Writer(Protocol):
 
 
 def choose_instructions() -> str | None:
-    """Return a value of `CpuVariant.sha`. Only AVX-512 may be faster, and there the built-in search's trial decides."""
+    """Return a value of `Target.sha`. Only AVX-512 may be faster, and there the built-in search's trial decides."""
     if named := VARIANTS.get(read_environment() or ""):
         return named.sha
     vectors, *with_sha = choose_for_trials(sha256=True)

@@ -16,12 +16,12 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 
-from zlb.kernels.hashes.codegen.cpu_variants import CpuVariant
 from zlb.kernels.hashes.codegen.partial_evaluation import Lanes, PartialEvaluator, Step, Word
 from zlb.kernels.hashes.functions.hash_function import HashFunction, rotl
+from zlb.kernels.targets.target import Target
 
 
-def can_gain(function: HashFunction, variant: CpuVariant | None = None) -> bool:
+def can_gain(function: HashFunction, variant: Target | None = None) -> bool:
     """Return whether a loop that rejects early is worth compiling, if `function` is the last of its chain.
 
     Digests of Keccak, BLAKE2b and RIPEMD-160 reveal too little of the state, and SHA instructions hide their steps.

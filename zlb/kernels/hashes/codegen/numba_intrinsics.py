@@ -12,8 +12,6 @@ from numba import types
 from numba.core import config
 from numba.extending import intrinsic
 
-from zlb.kernels.hashes.codegen import cpu_variants
-from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS, CpuVariant
 from zlb.kernels.hashes.codegen.llvm import (
     I8,
     I32,
@@ -29,9 +27,12 @@ from zlb.kernels.hashes.codegen.partial_evaluation import Emitter, Lanes
 from zlb.kernels.hashes.codegen.search_loop import make_compressor
 from zlb.kernels.hashes.functions.fips180 import SHA256
 from zlb.kernels.hashes.functions.hash_function import BLOCK_WORDS, HashFunction, State, compress
+from zlb.kernels.targets import native
+from zlb.kernels.targets.native import VARIANTS
+from zlb.kernels.targets.target import Target
 
 
-def choose_variant() -> CpuVariant:
+def choose_variant() -> Target:
     """Return a variant for the CPU that numba compiles for.
 
     SHA instructions come first: unlike wide vectors, they take messages without transposing them.
@@ -39,9 +40,7 @@ def choose_variant() -> CpuVariant:
     settings: Any = config
     if settings.CPU_NAME or settings.CPU_FEATURES is not None:
         return VARIANTS["generic"]
-    variant = (
-        VARIANTS.get(cpu_variants.read_environment() or "") or cpu_variants.choose_for_trials(sha256=True)[-1]
-    )
+    variant = VARIANTS.get(native.read_environment() or "") or native.choose_for_trials(sha256=True)[-1]
     return VARIANTS["generic"] if variant.ternary and not settings.ENABLE_AVX else variant
 
 

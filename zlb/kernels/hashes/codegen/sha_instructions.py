@@ -297,4 +297,4 @@ class ArmCompressor(ShaCompressor):
 
 
 COMPRESSORS: dict[str, type[ShaCompressor]] = {"x86": X86Compressor, "arm": ArmCompressor}
-"""By `CpuVariant.sha`."""
+"""By `Target.sha`."""

@@ -10,8 +10,8 @@ from functools import reduce
 from llvmlite import ir
 from msgspec import Struct
 
-from zlb.kernels.hashes.codegen.cpu_variants import CpuVariant
 from zlb.kernels.hashes.codegen.llvm import I8, I64, POINTER, declare, load, load_element, locate, loop
+from zlb.kernels.targets.target import Target
 
 SCAN_BYTES = 64
 _BYTES = ir.VectorType(I8, SCAN_BYTES)
@@ -25,7 +25,7 @@ class ScanSpec(Struct, frozen=True):
     """
 
     patterns: tuple[bytes, ...]
-    variant: CpuVariant
+    variant: Target
     name: str = "lines"
 
     def build(self) -> ir.Module:

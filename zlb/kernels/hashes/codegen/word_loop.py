@@ -21,7 +21,6 @@ from llvmlite import ir
 from msgspec import Struct
 
 from zlb.kernels.hashes.codegen.chain_code import begin_stage, resize_digest
-from zlb.kernels.hashes.codegen.cpu_variants import CpuVariant
 from zlb.kernels.hashes.codegen.digest_filter import emit_lookup
 from zlb.kernels.hashes.codegen.llvm import (
     I8,
@@ -41,6 +40,7 @@ from zlb.kernels.hashes.codegen.text_scan import SCAN_BYTES, count_bits, match_b
 from zlb.kernels.hashes.functions.hash_function import HashFunction, State
 from zlb.kernels.hashes.functions.registry import name_chain
 from zlb.kernels.hashes.puzzles.chain import Stage
+from zlb.kernels.targets.target import Target
 
 MARGIN = 256
 """The zero bytes that must lie before and after the text and the tail. It is more than a row has."""
@@ -82,7 +82,7 @@ class WordLoopSpec(Struct, frozen=True):
     stages: tuple[Stage, ...]
     word: int
     filtered_bit: int | None
-    variant: CpuVariant
+    variant: Target
     """It must use plain vectors, without SHA instructions or bit slices."""
 
     @property

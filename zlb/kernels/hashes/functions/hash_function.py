@@ -36,7 +36,7 @@ class HashFunction(Struct, frozen=True):
     byteorder: ByteOrder = "big"
     """The byte order of words in a block and in the digest."""
     streams: int | None = None
-    """How many vectors to hash at the same time, if not `CpuVariant.streams`."""
+    """How many vectors to hash at the same time, if not `Target.streams`."""
     word_bits: int = 32
     block_words: int = BLOCK_WORDS
     output_bytes: int | None = None

@@ -11,8 +11,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from zlb.kernels.hashes.codegen import compile_cache, search_loop
-from zlb.kernels.hashes.codegen.cpu_variants import SHANI_SHA1, CpuVariant, is_deep
+from zlb.kernels.hashes.codegen import search_loop
 from zlb.kernels.hashes.codegen.digest_filter import get_filter
 from zlb.kernels.hashes.codegen.early_reject import can_gain
 from zlb.kernels.hashes.codegen.message_rows import Layout, Rows
@@ -23,6 +22,9 @@ from zlb.kernels.hashes.puzzles.chain import Chain
 from zlb.kernels.hashes.puzzles.matching import ByteOrder, WordTest
 from zlb.kernels.interface import Pattern
 from zlb.kernels.stop_flags import StopFlag
+from zlb.kernels.targets import compile_cache
+from zlb.kernels.targets.native import is_deep
+from zlb.kernels.targets.target import Target
 from zlb.kernels.validation import PATTERNS_MAX
 
 RECORDS_MAX = 512
@@ -46,9 +48,7 @@ class CompiledFinder:
     If only one `digest` is a hit, searches without patterns skip the last steps of the hash.
     """
 
-    def __init__(
-        self, layout: Layout, chain: Chain, variant: CpuVariant, digest: bytes | None = None
-    ) -> None:
+    def __init__(self, layout: Layout, chain: Chain, variant: Target, digest: bytes | None = None) -> None:
         self.layout = layout
         self.chain = chain
         last = chain.stages[-1].function
@@ -62,7 +62,7 @@ class CompiledFinder:
             "tail_blocks": len(layout.tail),
             "more_hashes": chain.repeats,
         }
-        if variant == SHANI_SHA1:
+        if variant.sha1:
             self._arguments["quads"] = get_address(layout.schedule_quads)
         self._digest: Words | None = None
         if digest is not None and can_gain(last, variant):

@@ -19,12 +19,12 @@ from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
-from zlb.kernels.hashes.codegen import compile_cache
 from zlb.kernels.hashes.codegen.message_rows import Layout, Rows
 from zlb.kernels.hashes.codegen.search_loop import LoopSpec
 from zlb.kernels.hashes.puzzles.matching import WordTest
 from zlb.kernels.hashes.searching.candidates_compiled import CompiledFinder
 from zlb.kernels.interface import Pattern
+from zlb.kernels.targets import compile_cache
 from zlb.kernels.validation import PATTERNS_MAX
 
 REPEATS_MAX = 2

@@ -17,11 +17,11 @@ import threading
 import time
 from collections.abc import Sequence
 
-from zlb.kernels.hashes.codegen import compile_cache
 from zlb.kernels.hashes.puzzles.matching import WordTest
 from zlb.kernels.hashes.searching.candidates_compiled import CompiledFinder
 from zlb.kernels.host import cpu_clock
 from zlb.kernels.interface import Pattern
+from zlb.kernels.targets import compile_cache
 
 QUICK_S = 1.0
 """How long the quick loop is used. By then it has lost about as much time as the fast one takes to compile."""

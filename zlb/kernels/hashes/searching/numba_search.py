@@ -28,7 +28,6 @@ from msgspec.structs import replace
 from numba import njit, types
 from numba.extending import intrinsic
 
-from zlb.kernels.hashes.codegen import compile_cache
 from zlb.kernels.hashes.codegen.llvm import I64, POINTER, declare
 from zlb.kernels.hashes.codegen.message_rows import Rows
 from zlb.kernels.hashes.codegen.search_loop import LoopSpec
@@ -37,6 +36,7 @@ from zlb.kernels.hashes.puzzles.matching import WordTest
 from zlb.kernels.hashes.searching.candidates_compiled import Candidates, CompiledFinder
 from zlb.kernels.interface import Pattern
 from zlb.kernels.stop_flags import StopFlag
+from zlb.kernels.targets import compile_cache
 
 BATCH_BLOCKS = 4096
 """A batch hashes about so many blocks, the 64-byte units of SHA-256's input. That is enough to hide the cost of the

@@ -10,8 +10,6 @@ import json
 import logging
 from collections.abc import Callable, Sequence
 
-from zlb.kernels.hashes.codegen import compile_cache, cpu_variants
-from zlb.kernels.hashes.codegen.cpu_variants import VARIANTS, CpuVariant
 from zlb.kernels.hashes.codegen.message_rows import Layout
 from zlb.kernels.hashes.functions.hash_function import HashFunction
 from zlb.kernels.hashes.puzzles.chain import read_chain
@@ -20,6 +18,9 @@ from zlb.kernels.hashes.puzzles.matching import WordTest
 from zlb.kernels.hashes.searching.candidates_compiled import CompiledFinder
 from zlb.kernels.host import cpu_clock
 from zlb.kernels.interface import Pattern
+from zlb.kernels.targets import compile_cache, native
+from zlb.kernels.targets.native import VARIANTS
+from zlb.kernels.targets.target import Target
 
 log = logging.getLogger(__name__)
 
@@ -32,16 +33,16 @@ LEAD = 1.1
 """Trials end when one variant is faster by this factor, or after `ROUNDS_MAX` rounds, when it hardly matters."""
 
 
-def find_fastest(function: HashFunction) -> CpuVariant:
+def find_fastest(function: HashFunction) -> Target:
     """Return the fastest variant for a function: the one that `ZLB_SIMD` names, the remembered one, or measure it."""
     sha256 = function.name == "sha256"
-    variants = cpu_variants.choose_for_trials(sha256)
-    name = cpu_variants.read_environment()
+    variants = native.choose_for_trials(sha256)
+    name = native.read_environment()
     if name in VARIANTS and (sha256 or not VARIANTS[name].sha):
         return VARIANTS[name]
     if len(variants) == 1:
         return variants[0]
-    made_by = repr(compile_cache.host())
+    made_by = repr(native.host())
     file = compile_cache.directory() / f"fastest-{function.name}-{compile_cache.fingerprint(made_by)}.json"
     try:
         remembered = VARIANTS[json.loads(file.read_text())["variant"]]
@@ -69,7 +70,7 @@ def try_by_turns(trials: Sequence[Callable[[], float]]) -> list[float]:
     return least
 
 
-def _make_trial(function: HashFunction, variant: CpuVariant) -> Callable[[], float]:
+def _make_trial(function: HashFunction, variant: Target) -> Callable[[], float]:
     """Return a function that searches `COUNT` numbers and returns the CPU time that it took, in seconds."""
     layout = Layout(function, [b""], ENCODINGS["dec"], len(str(FIRST)), b"")
     finder = CompiledFinder(layout, read_chain(function.name), variant)

@@ -7,7 +7,7 @@ no linker is needed. `browsers/static/search.js` calls the module and reads its 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import cached_property, lru_cache
 from typing import Any, NamedTuple
 
@@ -16,7 +16,6 @@ import numpy as np
 from llvmlite import binding
 
 from zlb.kernels.hashes.codegen import search_loop
-from zlb.kernels.hashes.codegen.cpu_variants import CpuVariant
 from zlb.kernels.hashes.codegen.digest_filter import get_filter
 from zlb.kernels.hashes.codegen.message_rows import Layout
 from zlb.kernels.hashes.puzzles.chain import Chain
@@ -30,11 +29,9 @@ from zlb.kernels.hashes.searching.candidates_compiled import (
 from zlb.kernels.hashes.searching.loop_tiers import LoopTiers
 from zlb.kernels.hashes.searching.search import HashSearch, Segment
 from zlb.kernels.interface import Found, Hit, Pattern
+from zlb.kernels.targets.webassembly import TRIPLE, WASM, emit_sections, make_machine
 
-WASM = CpuVariant("wasm", 4, 1, "generic", "+simd128", ())
-TRIPLE = "wasm32-unknown-unknown"
-HEADER_BYTES = 8
-CUSTOM_SECTION, EXPORT_SECTION = 0, 7
+EXPORT_SECTION = 7
 EXPORT_SEARCH = b"\x07\x0a\x01\x06search\x00\x00"
 """A section that exports function 0. The loop calls nothing, so it is the only function."""
 ROWS_MAX = 4096
@@ -49,35 +46,6 @@ def compile_module(spec: search_loop.LoopSpec) -> bytes:
     header, sections = emit_sections(machine, binding.parse_assembly(str(module)))
     sections.insert(sum(section[0] < EXPORT_SECTION for section in sections), EXPORT_SEARCH)
     return header + b"".join(sections)
-
-
-def make_machine(variant: CpuVariant, level: int = 3) -> Any:
-    binding.initialize_all_targets()
-    binding.initialize_all_asmprinters()
-    # Without a code model, llvmlite on Windows asks for an ELF object, which crashes this backend.
-    return binding.Target.from_triple(TRIPLE).create_target_machine(
-        cpu=variant.cpu, features=variant.features, opt=level, reloc="static", codemodel="default"
-    )
-
-
-def emit_sections(machine: Any, module: Any) -> tuple[bytes, list[bytes]]:
-    """Return the header of a module's code, and the sections that are not only for a linker."""
-    code = machine.emit_object(module)
-    return code[:HEADER_BYTES], [section for section in _split_sections(code) if section[0] != CUSTOM_SECTION]
-
-
-def _split_sections(code: bytes) -> Iterator[bytes]:
-    """A section is its id, its length in LEB128, and its content."""
-    start = HEADER_BYTES
-    while start < len(code):
-        length = 0
-        for index, byte in enumerate(code[start + 1 : start + 6]):
-            length |= (byte & 0x7F) << 7 * index
-            if byte < 0x80:
-                break
-        stop = start + 2 + index + length
-        yield code[start:stop]
-        start = stop
 
 
 class WasmProgram(CompiledFinder):

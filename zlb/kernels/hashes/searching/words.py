@@ -12,10 +12,11 @@ from itertools import compress
 from types import ModuleType
 from typing import TYPE_CHECKING
 
-from zlb.kernels.hashes.codegen import cpu_variants
-from zlb.kernels.hashes.codegen.cpu_variants import HASHLIB, CpuVariant
 from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.host import cpu_clock, measure_free_address_space
+from zlb.kernels.targets import native
+from zlb.kernels.targets.native import HASHLIB
+from zlb.kernels.targets.target import Target
 from zlb.log_once import log_once
 
 if TYPE_CHECKING:
@@ -58,7 +59,7 @@ class WordFinder:
         start, stop = part
         if content.endswith(b"\n", start, stop):
             stop -= 1
-        if stop - start >= LONG_PART_BYTES or self._hashlib_s >= HASHLIB_S or cpu_variants.is_chosen():
+        if stop - start >= LONG_PART_BYTES or self._hashlib_s >= HASHLIB_S or native.is_chosen():
             self.load()
         if self._loop is None or stop - start > self._loop.text_bytes_max:
             return self._search_by_hashlib(content[start:stop])
@@ -87,17 +88,15 @@ def load_scan(patterns: tuple[bytes, ...]) -> TextScan | None:
     return scan
 
 
-def _load_proven[L: ("TextScan", "WordLoop")](
-    name: str, make: Callable[[ModuleType, CpuVariant], L]
-) -> L | None:
+def _load_proven[L: ("TextScan", "WordLoop")](name: str, make: Callable[[ModuleType, Target], L]) -> L | None:
     """Return the loop of the best variant that passes its self-test. `make` gets the module `words_compiled`."""
     try:
-        chosen = cpu_variants.read_environment()
+        chosen = native.read_environment()
         if chosen == HASHLIB or measure_free_address_space() < LOOP_ADDRESS_BYTES:
             return None
         from zlb.kernels.hashes.searching import words_compiled  # imports llvmlite
 
-        variants = sorted(cpu_variants.list_by_preference(sha256=False), key=lambda one: one.name != chosen)
+        variants = sorted(native.list_by_preference(sha256=False), key=lambda one: one.name != chosen)
         successors = [variant.name for variant in variants[1:]] + [HASHLIB]
         for variant, successor in zip(variants, successors, strict=True):
             loop = make(words_compiled, variant)

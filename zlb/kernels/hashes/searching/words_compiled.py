@@ -10,8 +10,6 @@ from bisect import bisect_left
 
 from msgspec.structs import replace
 
-from zlb.kernels.hashes.codegen import compile_cache
-from zlb.kernels.hashes.codegen.cpu_variants import CpuVariant
 from zlb.kernels.hashes.codegen.digest_filter import DigestFilter
 from zlb.kernels.hashes.codegen.message_rows import compute_midstate
 from zlb.kernels.hashes.codegen.text_scan import SCAN_BYTES, ScanSpec
@@ -22,6 +20,8 @@ from zlb.kernels.hashes.puzzles.matching import WordTest
 from zlb.kernels.hashes.searching.candidates_compiled import find_shift, pack_tests
 from zlb.kernels.hashes.searching.loop_proof import MASK, REPEATS_MAX
 from zlb.kernels.interface import Pattern
+from zlb.kernels.targets import compile_cache
+from zlb.kernels.targets.target import Target
 
 TEXT_BYTES_MAX = 1 << 22
 """The longest text of one call. A part of a list is longer only if one of its words has megabytes."""
@@ -51,7 +51,7 @@ class WordLoop:
 
     text_bytes_max = TEXT_BYTES_MAX
 
-    def __init__(self, puzzle: Puzzle, variant: CpuVariant) -> None:
+    def __init__(self, puzzle: Puzzle, variant: Target) -> None:
         stages = puzzle.chain.stages
         function = stages[0].function
         self._puzzle = puzzle
@@ -144,7 +144,7 @@ class WordLoop:
 class TextScan:
     """The compiled loop that counts lines and looks for patterns of up to `SCAN_BYTES` bytes."""
 
-    def __init__(self, patterns: tuple[bytes, ...], variant: CpuVariant) -> None:
+    def __init__(self, patterns: tuple[bytes, ...], variant: Target) -> None:
         self._patterns = patterns
         self._loop = compile_cache.load(ScanSpec(patterns, variant))
 

@@ -107,7 +107,7 @@ def _compress(flow: Flow, function: HashFunction, state: Sequence[str], block: S
     flow.require_text()
     sha = _choose_instructions(flow) if function.name in ("sha224", "sha256") else None
     is_sha2 = function.repeats and function.schedule is not None
-    is_rolled = is_sha2 and not sha and not flow.findings.plan.is_for_browser
+    is_rolled = is_sha2 and not sha and not flow.findings.plan.target.unrolls_rounds
     if is_rolled and all(map(str.isdigit, block)):
         flow.routines_size += PREPARED_SIZE
     else:
@@ -124,7 +124,7 @@ def _compress(flow: Flow, function: HashFunction, state: Sequence[str], block: S
 
 def _choose_instructions(flow: Flow) -> str | None:
     """Ask once for all passes, and only for a kernel with SHA-256, as that may begin a trial."""
-    if flow.findings.plan.is_for_browser:
+    if not flow.findings.plan.target.is_native:
         return None
     tables, choose = flow.findings.tables, sha_routines.choose_instructions
     if choose not in tables:

@@ -26,7 +26,8 @@ import llvmlite
 from llvmlite import binding, ir
 
 from zlb import kernels
-from zlb.kernels.hashes.codegen.cpu_variants import CpuVariant, detect_features
+from zlb.kernels.targets.native import host, machine_for
+from zlb.kernels.targets.target import Target
 from zlb.log_once import log_once
 
 log = logging.getLogger(__name__)
@@ -49,7 +50,7 @@ class Spec(Protocol):
         """What messages and files call the loop."""
 
     @property
-    def variant(self) -> CpuVariant: ...
+    def variant(self) -> Target: ...
 
     def build(self) -> ir.Module | str:
         """Return an LLVM module with the function `search`."""
@@ -58,7 +59,7 @@ class Spec(Protocol):
 class Loop:
     """A compiled search loop. Several threads may call it at the same time, without the interpreter lock."""
 
-    def __init__(self, code: bytes, variant: CpuVariant) -> None:
+    def __init__(self, code: bytes, variant: Target) -> None:
         self._engine = binding.create_mcjit_compiler(binding.parse_assembly(""), machine_for(variant))
         self._engine.add_object_file(binding.ObjectFileRef.from_data(code))
         self._engine.finalize_object()
@@ -155,21 +156,6 @@ def write_file(file: Path, content: bytes) -> None:
         with suppress(OSError):
             draft.unlink(missing_ok=True)
         log_once(f"cannot keep compiled code in {file.parent}: {error.strerror}", logger=__name__)
-
-
-def machine_for(variant: CpuVariant) -> binding.TargetMachine:
-    """Return LLVM's target machine for a CPU variant: a new one at each call, as an engine takes ownership of it."""
-    binding.initialize_native_target()
-    binding.initialize_native_asmprinter()
-    binding.initialize_native_asmparser()  # without it, an instruction in inline assembly aborts the process
-    target = binding.Target.from_default_triple()
-    cpu, features = (variant.cpu, variant.features) if variant.cpu else host()
-    return target.create_target_machine(cpu=cpu, features=features, opt=3, reloc="pic", jit=True)
-
-
-def host() -> tuple[str, str]:
-    """Return LLVM's name of this machine's CPU, and its features."""
-    return binding.get_host_cpu_name(), binding.FeatureMap(detect_features()).flatten()
 
 
 def fingerprint(what: str) -> str:

@@ -10,36 +10,15 @@ import os
 import platform
 import sys
 from functools import cache
-from typing import Literal
-
-from msgspec import Struct
+from typing import TYPE_CHECKING
 
 from zlb.kernels.interface import KernelError
+from zlb.kernels.targets.target import Target
+
+if TYPE_CHECKING:
+    from llvmlite.binding import TargetMachine
 
 VARIABLE = "ZLB_SIMD"
-
-
-class CpuVariant(Struct, frozen=True):
-    """Vector width and instructions of the code for some CPUs."""
-
-    name: str
-    lanes: int
-    """The number of 32-bit words in a vector."""
-    streams: int
-    """The number of independent vectors that are hashed at the same time, to hide the latency of instructions."""
-    cpu: str
-    """LLVM's name of the CPU to compile for; empty for this machine's."""
-    features: str
-    """Further features that the CPU must have, as LLVM writes them."""
-    needs: tuple[str, ...]
-    """LLVM's names of the features by which a CPU is recognised as supporting this variant."""
-    ternary: bool = False
-    """Whether there is an instruction for any bitwise function of three words, `vpternlogd`."""
-    slices: bool = False
-    """Whether Keccak is faster on bit slices: there is a byte shuffle, but a rotation takes three instructions."""
-    sha: Literal["x86", "arm"] | None = None
-    """Whose SHA-256 instructions hash the blocks, if any."""
-
 
 _V3 = ("avx2", "bmi", "bmi2", "fma", "f16c", "lzcnt", "movbe")
 _V4 = (*_V3, "avx512f", "avx512bw", "avx512cd", "avx512dq", "avx512vl")
@@ -47,13 +26,22 @@ _V4 = (*_V3, "avx512f", "avx512bw", "avx512cd", "avx512dq", "avx512vl")
 VARIANTS = {
     variant.name: variant
     for variant in (
-        CpuVariant("avx512", 16, 2, "x86-64-v4", "", _V4, ternary=True),
-        CpuVariant("avx2", 8, 1, "x86-64-v3", "", _V3, slices=True),
-        CpuVariant("shani", 1, 4, "x86-64-v3", "+sha", ("sha", *_V3), sha="x86"),
-        CpuVariant("shani_sse", 1, 2, "x86-64-v2", "+sha", ("sha", "sse4.2", "ssse3"), sha="x86"),
-        CpuVariant("sse2", 4, 1, "x86-64", "", ("sse2",)),
-        CpuVariant("armsha", 1, 4, "generic", "+neon,+sha2", ("sha2",), sha="arm"),
-        CpuVariant("generic", 4, 1, "", "", ()),
+        Target("avx512", 16, 2, "x86-64-v4", "", _V4, ternary=True),
+        Target("avx2", 8, 1, "x86-64-v3", "", _V3, slices=True),
+        Target("shani", 1, 4, "x86-64-v3", "+sha", ("sha", *_V3), sha="x86"),
+        Target(
+            "shani_sse",
+            1,
+            2,
+            "x86-64-v2",
+            "+sha",
+            ("sha", "sse4.2", "ssse3"),
+            sha="x86",
+            overwrites_operands=True,
+        ),
+        Target("sse2", 4, 1, "x86-64", "", ("sse2",), overwrites_operands=True),
+        Target("armsha", 1, 4, "generic", "+neon,+sha2", ("sha2",), sha="arm"),
+        Target("generic", 4, 1),
     )
 }
 """By name, those with the widest vectors first. For `generic`, LLVM uses whatever this CPU has, such as NEON."""
@@ -66,7 +54,7 @@ DEEP_MD5_STREAMS, DEEP_SHA1_STREAMS = 7, 4
 GROUP_MAX = VARIANTS["avx512"].lanes * max(DEEP_MD5_STREAMS, DEEP_SHA1_STREAMS)
 """The most integers that a loop hashes at once."""
 
-SHANI_SHA1 = CpuVariant("shani_sha1", 4, 1, "x86-64-v3", "+sha", ("sha", *_V3))
+SHANI_SHA1 = Target("shani_sha1", 4, 1, "x86-64-v3", "+sha", ("sha", *_V3), sha1=True)
 """The variant that uses `sha1_instructions`. `ZLB_SIMD` cannot name it, because it suits only some layouts."""
 
 HASHLIB, NUMBA = "hashlib", "numba"
@@ -121,7 +109,7 @@ def detect_features() -> dict[str, bool]:
 
 
 @cache
-def list_supported() -> tuple[CpuVariant, ...]:
+def list_supported() -> tuple[Target, ...]:
     """Return the variants that this CPU supports, those with the widest vectors first."""
     features = detect_features()
     return tuple(
@@ -130,7 +118,7 @@ def list_supported() -> tuple[CpuVariant, ...]:
 
 
 @cache
-def is_deep(variant: CpuVariant) -> bool:
+def is_deep(variant: Target) -> bool:
     """Return whether this machine runs a variant on one of `DEEP_CPUS`."""
     if not variant.ternary:
         return False
@@ -139,13 +127,32 @@ def is_deep(variant: CpuVariant) -> bool:
     return binding.get_host_cpu_name() in DEEP_CPUS
 
 
-def choose_for_trials(sha256: bool) -> tuple[CpuVariant, ...]:
+def choose_for_trials(sha256: bool) -> tuple[Target, ...]:
     """Return the variants that may be the fastest: the widest vectors, and for SHA-256 also the SHA instructions."""
     widest = next(variant for variant in list_supported() if not variant.sha)
     return (widest, *[variant for variant in list_supported() if variant.sha and sha256][:1])
 
 
-def list_by_preference(sha256: bool) -> tuple[CpuVariant, ...]:
+def list_by_preference(sha256: bool) -> tuple[Target, ...]:
     """Return all variants that can compute a hash here, beginning with those that may be the fastest."""
     usable = (variant for variant in list_supported() if sha256 or not variant.sha)
     return tuple(dict.fromkeys((*choose_for_trials(sha256), *usable)))
+
+
+def machine_for(variant: Target) -> TargetMachine:
+    """Return LLVM's target machine for a CPU variant: a new one at each call, as an engine takes ownership of it."""
+    from llvmlite import binding
+
+    binding.initialize_native_target()
+    binding.initialize_native_asmprinter()
+    binding.initialize_native_asmparser()  # without it, an instruction in inline assembly aborts the process
+    triple = binding.Target.from_default_triple()
+    cpu, features = (variant.cpu, variant.features) if variant.cpu else host()
+    return triple.create_target_machine(cpu=cpu, features=features, opt=3, reloc="pic", jit=True)
+
+
+def host() -> tuple[str, str]:
+    """Return LLVM's name of this machine's CPU, and its features."""
+    from llvmlite import binding
+
+    return binding.get_host_cpu_name(), binding.FeatureMap(detect_features()).flatten()
