@@ -23,7 +23,7 @@ from zlb.kernels.hashes import kernel as hash_kernels
 from zlb.kernels.hashes.functions.registry import HASHES, SHORT_BLAKE2B, name_constant
 from zlb.kernels.hashes.puzzles.chain import read_chain
 from zlb.kernels.interface import Pattern
-from zlb.kernels.opencl.search import DeviceSearch
+from zlb.kernels.hashes.gpu.search import DeviceSearch
 
 HASHCAT_KERNELS = Path("/usr/share/hashcat/OpenCL")
 HASHCAT_DIGESTS = {"md5": ((0, 3, 2, 1), 4), "sha1": ((3, 4, 2, 1), 5), "sha256": ((3, 7, 2, 6), 8)}

@@ -46,7 +46,7 @@ BUILDING = VENV / "zlb-building"
 PLACE = VENV / "zlb-place"
 CONSTRAINTS = "constraints.txt"
 """Relative to ROOT, where commands run: uv splits such a path at spaces."""
-INCLUDED_EXTRAS = {"test": ("test-quick",)}
+INCLUDED_EXTRAS = {"test": ("test-quick", "gpu")}
 """The extras that another one installs too."""
 PIP: list[str | Path] = [PYTHON, "-I", "-m", "pip", "--disable-pip-version-check", "--no-input"]
 PIP_INSTALL = [*PIP, "install", "--quiet", "--no-compile", "--prefer-binary"]

@@ -50,6 +50,7 @@ hide_personal_settings()  # at import, before pytest starts its workers
 
 pytest.register_assert_rewrite("tests.support")
 pytest_plugins = [
+    "tests.support.cuda",
     "tests.support.fresh_interpreters",
     "tests.support.processes",
     "tests.support.nodes",

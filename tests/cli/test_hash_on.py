@@ -6,21 +6,24 @@ import subprocess
 import sys
 
 import pytest
+from msgspec.structs import replace
 
 from tests.support.opencl import find_drivers
 from tests.support.processes import run_zlb
 from tests.support.waiting import wait_until
 from zlb.cli.commands import submit
 from zlb.core.config import WorkerConfig
+from zlb.drivers import extras
 from zlb.drivers.account_locks import DeviceLocks
 from zlb.drivers.devices import choice
 from zlb.drivers.state_dir import State
+from zlb.drivers.system import gpus
 from zlb.drivers.system.gpus import find_gpus
-from zlb.kernels.opencl.description import DeviceInfo
+from zlb.kernels.devices.description import DeviceInfo
 from zlb.membership.grid_target import GridTarget
 from zlb.search.local_worker import make_local_worker
 
-GPU = DeviceInfo("opencl:0", "Fast 9000", True, False, 80, "Vendor 1")
+GPU = DeviceInfo("opencl:0", "Fast 9000", True, 80, "Vendor 1")
 NUMBERS = range(10**9, 10**9 + 300_000)
 SEARCH = "--algo", "md5", "--range", f"{NUMBERS.start}:{NUMBERS.stop}", "--difficulty", "12", "--all"
 
@@ -38,6 +41,7 @@ def zlb(environment):
 @pytest.fixture
 def gpu(monkeypatch):
     monkeypatch.setattr(choice, "list_devices", lambda: (GPU,))
+    monkeypatch.setattr(choice, "lacks_extra", lambda: False)
 
 
 @pytest.mark.parametrize("command", ["submit -d 4", "peer", "bench", "mine --pool stratum+tcp://127.0.0.1:1"])
@@ -53,12 +57,23 @@ def test_the_plan_names_the_devices(call, gpu):
     assert "this process, on opencl:0 (Fast 9000) and the CPU" in planned.stdout
 
 
-@pytest.mark.parametrize(("devices", "method"), [("cpu", "none"), ("gpu", "shares")])
-def test_a_local_search_for_a_digest_checks_only_devices(call, gpu, monkeypatch, devices, method):
+@pytest.mark.parametrize("devices", ["cpu", "gpu"])
+def test_a_local_search_for_a_digest_takes_no_samples(call, gpu, monkeypatch, devices):
+    """They would keep the loop from rejecting early. Each launch of a device has its canary."""
     requests = []
     monkeypatch.setattr(submit, "_search", lambda request, flags: requests.append(request) or 0)
     call("submit", "--digest", "ab" * 32, "-r", ":9", "--local", "1", env={"ZLB_HASH_ON": devices})
-    assert requests[0].options.verify == method
+    assert requests[0].options.verify == "none"
+
+
+@pytest.mark.parametrize(
+    ("options", "hint"), [([], "--hash-on all"), (["--hash-on", "cpu"], ""), (["--quiet"], "")]
+)
+def test_only_the_default_asks_for_the_hint_about_gpus(call, monkeypatch, options, hint):
+    requests = []
+    monkeypatch.setattr(submit, "_search", lambda request, flags: requests.append(request) or 0)
+    call("submit", "-d", "9", "--local", "1", *options)
+    assert requests[0].target.gpu_option == hint
 
 
 def test_the_typed_option_keeps_a_search_off_the_peers_that_zlb_finds(call, gpu, monkeypatch):
@@ -87,12 +102,18 @@ def test_kernels_lists_the_devices_apart_from_the_names(call, gpu):
     assert "opencl" not in listed.stdout
 
 
+def test_kernels_lists_a_gpu_with_two_drivers_once(call, monkeypatch):
+    first = DeviceInfo("cuda:0", "Fast 9000", True, 80, "CUDA 13.0", "aa")
+    monkeypatch.setattr(choice, "list_devices", lambda: (first, replace(GPU, uuid="aa")))
+    assert call("kernels").stderr == "cuda:0  Fast 9000 (GPU, 80 compute units, CUDA 13.0), also opencl:0\n"
+
+
 @pytest.mark.slow
-def test_the_default_loads_nothing_of_opencl(environment):
+def test_the_default_loads_nothing_of_gpus(environment):
     command = [sys.executable, "-X", "importtime", "-m", "zlb.cli.commands.submit", "-d", "4", "--local"]
     imported = subprocess.run(command, env=environment, capture_output=True, text=True, check=True).stderr
     assert "zlb.drivers.benchmark" in imported
-    for name in ("opencl", "zlb.drivers.devices", "status_messages"):
+    for name in ("opencl", "cuda", "kernels.devices", "zlb.drivers.devices", "status_messages"):
         assert name not in imported
 
 
@@ -168,3 +189,28 @@ def test_a_local_worker_sees_the_gpus_that_other_runs_have_locked(gpu, monkeypat
     assert worker.describe_devices()[0].state == "reserved"
     other_run.keep_only([])
     assert worker.describe_devices()[0].state == "idle"
+
+
+@pytest.mark.parametrize(("locked", "state"), [("0", "idle"), ("1", "reserved")])
+def test_a_device_yields_only_the_gpu_with_its_uuid(monkeypatch, tmp_path, locked, state):
+    machine = gpus.Gpus(("0", "1"), identities={"0": "GPU-aa", "1": "GPU-bb"})
+    monkeypatch.setattr(gpus, "find_gpus", lambda: machine)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    target = GridTarget(tmp_path, 1, hash_on=choice.HashChoice((replace(GPU, uuid="bb"),), False))
+    worker = make_local_worker("w", 1, WorkerConfig(), target)
+    other_run = DeviceLocks(machine)
+    assert other_run.claim([locked])
+    assert worker.describe_devices()[0].state == state
+    other_run.keep_only([])
+
+
+@pytest.mark.parametrize("is_missing", [False, True])
+def test_the_extra_is_installed_when_a_device_is_first_wanted(call, gpu, monkeypatch, is_missing):
+    installed = []
+    monkeypatch.setattr(choice, "lacks_extra", lambda: is_missing)
+    monkeypatch.setattr(extras, "install_in_clone", installed.append)
+    call("kernels")
+    call("submit", "-d", "9", "--dry-run", "--local", "1")
+    assert installed == []
+    call("submit", "-d", "9", "--dry-run", "--hash-on", "gpu")
+    assert installed == ["gpu"] * is_missing

@@ -3,6 +3,7 @@
 import hashlib
 import os
 import signal
+import subprocess
 import sys
 from contextlib import closing
 from queue import SimpleQueue
@@ -27,14 +28,16 @@ from zlb.core.work import (
 from zlb.drivers.devices import choice, lengths, messages, process
 from zlb.drivers.kernel_threads import Workers
 from zlb.drivers.lending import LendingPolicy
-from zlb.kernels.opencl.description import DeviceInfo
+from zlb.kernels.devices.description import DeviceInfo
 from zlb.wire import values
 
 START = 10**9
 SHORT = SearchRange("md5", values.pack({"difficulty": 8}), START, START + 5000, 4096)
 ENDLESS = SearchRange("md5", values.pack({"difficulty": 100}), START, 9 * START, 1)
-GPU = DeviceInfo("opencl:1", "Fast 9000", True, False, 80, "Vendor 1")
-CPU = DeviceInfo("opencl:0", "Slow", False, False, 2, "PoCL")
+GPU = DeviceInfo("opencl:1", "Fast 9000", True, 80, "Vendor 1")
+CPU = DeviceInfo("opencl:0", "Slow", False, 2, "PoCL")
+WITH_CUDA = DeviceInfo("cuda:0", "Fast 9000", True, 80, "CUDA 13.0", "aa")
+TWIN = replace(GPU, uuid="aa")
 
 
 class Driven(process.DeviceProcess):
@@ -162,6 +165,59 @@ def test_a_peer_that_is_told_to_cheat_does_so_on_its_device_too(pocl, monkeypatc
 def test_words_choose_devices(monkeypatch, words, devices, uses_cpu):
     monkeypatch.setattr(choice, "list_devices", lambda: (CPU, GPU))
     assert choice.choose_devices(words) == (devices, uses_cpu)
+
+
+@pytest.mark.parametrize(
+    ("words", "chosen"),
+    [
+        (["gpu"], WITH_CUDA),
+        (["opencl:1"], TWIN),
+        (["gpu", "opencl:1"], TWIN),
+        (["opencl:1", "cuda:0"], WITH_CUDA),
+    ],
+)
+def test_a_gpu_with_two_drivers_is_used_once(monkeypatch, words, chosen):
+    monkeypatch.setattr(choice, "list_devices", lambda: (WITH_CUDA, CPU, TWIN))
+    assert choice.choose_devices(words).devices == (chosen,)
+
+
+@pytest.mark.parametrize(
+    "other", [replace(TWIN, name="opencl:2"), replace(WITH_CUDA, uuid="bb"), replace(WITH_CUDA, uuid="")]
+)
+def test_gpus_are_different_unless_two_drivers_give_the_same_uuid(monkeypatch, other):
+    first = TWIN if other.uuid else GPU
+    monkeypatch.setattr(choice, "list_devices", lambda: (first, other))
+    assert choice.choose_devices(["gpu"]).devices == (first, other)
+
+
+READ_NAME = """
+from zlb.kernels.devices import opencl
+_, handle = opencl.list_devices()[0]
+print(opencl.read_property(handle, 0x102B, 1000).rstrip(bytes(1)).decode() == handle.name)
+"""
+
+
+@pytest.mark.slow
+def test_a_property_is_read_without_pyopencl(pocl):
+    assert subprocess.check_output([sys.executable, "-c", READ_NAME], text=True) == "True\n"
+
+
+READ_LOADER_SETTING = """
+import glob, os, sys
+from zlb.kernels.devices import opencl
+glob.glob = lambda pattern: sys.argv[1:]
+assert opencl.list_devices(), "the other drivers are still found"
+print(os.environ.get("OCL_ICD_FILENAMES"))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("files", "named"), [([], "libnvidia-opencl.so.1"), (["nvidia.icd"], "None")])
+def test_the_loader_is_told_of_nvidias_library_unless_a_file_names_it(pocl, files, named):
+    assert (
+        subprocess.check_output([sys.executable, "-c", READ_LOADER_SETTING, *files], text=True)
+        == f"{named}\n"
+    )
 
 
 @pytest.mark.parametrize(("word", "why"), [("all", "found a GPU"), ("opencl:1", "no device opencl:1")])

@@ -100,11 +100,14 @@ def test_the_grid_is_one_worker_and_records_credit(pools, peer, start_miner, sta
     assert (chain, credit.address, credit.owed, credit.paid) == ("pool", ALICE, 0, 0) and credit.hashes
 
 
-@pytest.mark.nightly
-def test_a_device_finds_shares_with_rolled_versions(pools, start_miner, pocl) -> None:
+@pytest.mark.parametrize("kind", ["cuda", pytest.param("pocl", marks=pytest.mark.nightly)])
+def test_a_device_finds_shares_with_rolled_versions(pools, start_miner, request, kind) -> None:
     pool = pools[0]
-    miner = start_miner("--pool", pool.url, "--user", "u", "--hash-on", pocl.name)
-    pool.accept(mask="00006000", patience_s=3 * ENOUGH_S)  # PoCL compiles the loop first
+    device = request.getfixturevalue(kind)
+    miner = start_miner(
+        "--pool", pool.url, "--user", "u", "--hash-on", device if kind == "cuda" else device.name
+    )
+    pool.accept(mask="00006000", patience_s=3 * ENOUGH_S)  # the loop is compiled first
     while pool.take_share()[5] == "00000000":
         pass
     assert find_drivers(miner.popen.pid), "the CPU has taken over"

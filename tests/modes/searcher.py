@@ -13,6 +13,7 @@ from tests.modes.outcomes import Difference, Outcome, compare
 from tests.modes.processes import Process, Stuck, Terminal
 from tests.modes.searches import Search
 from tests.modes.trial import Verdict
+from tests.support.cuda import StandIn, find_lack
 from tests.support.opencl import find_drivers, find_pocl
 
 THROTTLE = ["--simd", "hashlib", "--max-cpu", "25"]
@@ -42,7 +43,9 @@ class Searcher:
     def try_search(self, search: Search) -> Verdict:
         if not self.lab.has_namespaces:
             raise Unavailable("searches need namespaces")
-        if search.hash_on and isinstance(find_pocl(), str):
+        if search.hash_on == "cuda:0" and (lack := find_lack()):
+            raise Unavailable(f"the stand-in for CUDA needs {lack}")
+        if "device" in search.hash_on and isinstance(find_pocl(), str):
             raise Unavailable(f"OpenCL peers need PoCL: {find_pocl()}")
         try:
             if search.servers != self._reusable:
@@ -135,7 +138,7 @@ class Searcher:
     def _kill_driver(self, process: Process) -> None:
         victim = self.peers[0]
         self.lab.wait_until(lambda: WORKS in victim.log or process.has_ended(), "the start of the search")
-        self.lab.note(f"# The OpenCL process of the peer on {victim.machine.name} gets SIGKILL.")
+        self.lab.note(f"# The device process of the peer on {victim.machine.name} gets SIGKILL.")
         for driver in find_drivers(victim.process.pid):  # an idle device has none
             driver.kill()
             victim.await_sign("will be tried again")
@@ -161,10 +164,12 @@ class Searcher:
         options = ["--slots", "1"]
         if search.peers_name_trackers:
             options += [f"--tracker={endpoint}" for endpoint in cluster.values()]
-        if search.hash_on:
-            options.append(
-                f"--hash-on={search.hash_on.replace('device', find_pocl().name).replace(' and ', ',')}"
-            )
+        if search.hash_on == "cuda:0":
+            self._variables |= StandIn(lab.root / "cuda", lab.root / "cuda-cache").variables
+            options.append("--hash-on=cuda:0")
+        elif search.hash_on:
+            devices = search.hash_on.replace("device", find_pocl().name).replace(" and ", ",")
+            options.append(f"--hash-on={devices}")
         honest_options = options + THROTTLE if search.is_slow else options
 
         for index, machine in enumerate(machines[: search.peers]):
@@ -237,7 +242,7 @@ class Searcher:
         for peer in self.peers:
             signs = ["integers a second"]
             if search.hash_on:
-                signs.append("/s on opencl:")
+                signs.append("/s on cuda:" if search.hash_on == "cuda:0" else "/s on opencl:")
             if search.lending == "resting" and peer is self.peers[0]:
                 signs = ["resting"]
             if self.trackers:

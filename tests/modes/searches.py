@@ -52,14 +52,14 @@ class Search:
     cheat: str = choice("", *["skip=1"] * 4, "forge=1", "withhold=1", rate=0.55)
     """`ZLB_CHEAT` of a further peer, which is a volunteer in a grid."""
     client: str = choice("command", "detached", "python", rate=0.45)
-    hash_on: str = choice("", "device", "device", "device and cpu", rate=0.25)
+    hash_on: str = choice("", "device", "cuda:0", "device and cpu", rate=0.25)
     """Whether all peers, including the cheat, hash on PoCL."""
     fault: str = choice(
         "", "tracker off", "tracker off", "leader killed", "leader killed", "peer killed", rate=0.5
     )
     """The first tracker is `off` from the start. The others strike during the search."""
     kills_driver: bool = flag(0.5)
-    """Whether an honest peer's OpenCL process is killed during the search."""
+    """Whether an honest peer's device process is killed during the search."""
     busy: int = choice(0, 1, 1, 2, rate=0.45)
     """So many of the first peers run a command of an hour in their only slot."""
     lending: str = choice("", "resting", "resting", "paused", "throttled", rate=0.5)

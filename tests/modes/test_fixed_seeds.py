@@ -33,7 +33,7 @@ SEEDS = {
     "spares": ("spares", 0, 1, 2, 5, 6, 7, 9, 10, 18),
     "searches": ("searches --without hash_on", 22),
     "word lists": ("searches", 10, 12, 14, 15, 19, 20),
-    "OpenCL searches": ("searches", 8, 68, 78),
+    "searches on devices": ("searches", 8, 68, 78),
     "volunteers": ("volunteers", 46, 68),
     "more volunteers": ("volunteers", 0, 1, 2, 3, 4, 5, 13, 24, 29, 59),
     "Dask": ("engines", 1, 3, 7, 9, 10, 15, 16, 18, 34, 56, 101, 103),
@@ -53,7 +53,7 @@ SEEDS = {
 NIGHTLY = {
     "job commands",
     "word lists",
-    "OpenCL searches",
+    "searches on devices",
     "upgrades",
     "last release",
     "tasks",

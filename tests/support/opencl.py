@@ -12,7 +12,7 @@ POCL = "Portable Computing Language"
 MISCOMPUTE = """
 import sys
 if "zlb.drivers.devices.child" in sys.orig_argv:
-    from zlb.kernels.opencl import emitter
+    from zlb.kernels.hashes.gpu import emitter
     emitter.EXPRESSIONS["rotr"] = "{0} >> {1}"
 """
 

@@ -537,6 +537,7 @@ class Grid(Executor):
         checkpoint: str | Path | None = None,
         if_changed: IfChanged | None = None,
         detach: bool | None = None,
+        hash_on: str | None = None,
         **params: object,
     ) -> Job:
         """Start a search, and return its `zlb.Job`: `grid.search("sha256", range(2**32), difficulty=24)`.
@@ -545,6 +546,10 @@ class Grid(Executor):
         installed, it runs where functions of yours do, and ends with this program (docs/guides/writing-kernels.md).
         With `detach=True`, trackers and a keeper run it instead, so that it outlives this program as a hash search
         at trackers does. A kernel that is a class, or has a parameter of that name, gets `detach` as a parameter.
+
+        `hash_on` takes the values of `--hash-on`, such as `"gpu"` or `"all"`. A built-in hash then runs on those
+        devices of this machine, unless the grid was given peers (docs/guides/gpu-hashing.md). Raise `zlb.ZlbError`
+        if a device is missing. A kernel may have `hash_on` as a parameter, like `detach`.
 
         Instead of `numbers` it can search `words`, the lines of a file: `grid.search("md5", words="list.txt",
         digest=…)`. Hits then have a `word`. This runs where functions of yours do, and ends with this program.
@@ -567,6 +572,7 @@ class Grid(Executor):
             start_job,
             start_kernel_job,
         )
+        from zlb.search.hash_devices import place_hashing, read_devices, warn_of_cpu
         from zlb.search.job import Job
 
         self._check_process()
@@ -576,6 +582,9 @@ class Grid(Executor):
             _require_kernel(kernel)
         if detach is not None and is_parameter(kernel, "detach"):
             params["detach"], detach = detach, None
+        if hash_on is not None and is_parameter(kernel, "hash_on"):
+            params["hash_on"], hash_on = hash_on, None
+        devices = read_devices(hash_on)
         refuse_shadowed(
             kernel,
             words=words,
@@ -597,6 +606,7 @@ class Grid(Executor):
             if numbers is not None or verify is not None or name:
                 advice = "" if verify is None else ": use grid.options(verify=...).search(...)"
                 raise ValueError(f"words cannot be combined with numbers, verify or name{advice}")
+            warn_of_cpu(devices, "a word list")
             from zlb.kernels import load_kernel
             from zlb.search.puzzle_params import count_listed, normalize_params
             from zlb.search.word_search import WordJob, start_word_search
@@ -613,7 +623,8 @@ class Grid(Executor):
                     grid, kernel, Path(words), hits, rules.timeout, params, checkpoint, on_engine, code=code
                 )
             )
-        request = make_request(self._machines.find_target(), kernel, numbers, until, rules, params)
+        target = place_hashing(self._machines.find_target(), kernel, devices, bool(detach))
+        request = make_request(target, kernel, numbers, until, rules, params)
         request = request._replace(name=name)
         if checkpoint is not None:
             code = digest_kernel(request.kernel, if_changed or "error")

@@ -70,7 +70,7 @@ class GossipConfig(Struct, frozen=True):
 
 
 class DeviceConfig(Struct, frozen=True):
-    """The OpenCL devices that a worker hashes on."""
+    """The devices that a worker hashes on."""
 
     models: tuple[tuple[str, str], ...] = ()
     """The name and the model of each."""

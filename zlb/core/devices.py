@@ -5,6 +5,7 @@ An *amount* of GPUs is an integer, so that shares add up exactly. It is either p
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from itertools import islice
 
@@ -13,6 +14,17 @@ from zlb.core.limits import DEVICES_MAX
 WHOLE_DEVICE = 10_000
 SHARE_MIN = 0.01
 GPUS_TAKEN = "its GPUs are in use by another run or peer of the same account"
+CPU = "cpu"
+NOT_ON_DEVICES = "runs on the CPU: devices search only ranges, with the built-in hashes"
+
+
+def read_hash_on(text: str) -> list[str]:
+    """Return the words of the option `hash_on`, or raise `ValueError`. Whether the devices exist is not checked."""
+    words = list(dict.fromkeys(word.strip().lower() for word in text.split(",")))
+    for word in words:
+        if not re.fullmatch("cpu|gpu|all|(cuda|opencl):[0-9]+", word):
+            raise ValueError(f"unknown device {word[:40]!a}; choose from cpu, gpu, all, cuda:N and opencl:N")
+    return words
 
 
 def read_gpus(gpus: object) -> float:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import shutil
 import sys
-from importlib import import_module
+from importlib import import_module, invalidate_caches
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -23,6 +23,21 @@ def require_extra(extra: str, module: str) -> None:
         import_module(module)
     except ImportError as error:
         raise ZlbError(describe_missing(extra, module), ExitCode.FAILED) from error
+
+
+def install_in_clone(extra: str) -> None:
+    """Install an extra if this is the `.venv` that the scripts in bin/ manage. Raise `ZlbError` if that fails."""
+    root = Path(sys.prefix).parent
+    script = root / "bin" / "bootstrap.py"
+    is_this_clone = root.resolve() == Path(__file__).resolve().parents[2]
+    if not (is_this_clone and script.exists() and Path(sys.prefix, "zlb-place").exists()):
+        return
+    import subprocess
+
+    command = [sys.executable, "-I", str(script), extra]
+    if subprocess.run(command, stdin=subprocess.DEVNULL, check=False).returncode:  # it has said why
+        raise ZlbError(f"the extra {extra!r} could not be installed", ExitCode.FAILED)
+    invalidate_caches()
 
 
 def describe_missing(extra: str, module: str) -> str:

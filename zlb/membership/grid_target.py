@@ -11,7 +11,7 @@ from zlb.core.ids import Endpoint
 
 if TYPE_CHECKING:
     from zlb.drivers.devices.choice import HashChoice
-    from zlb.kernels.opencl.description import DeviceInfo
+    from zlb.kernels.devices.description import DeviceInfo
 
 log = logging.getLogger(__name__)
 GRID_FILE = "grid.json"
@@ -33,6 +33,8 @@ class GridTarget(NamedTuple):
     """Whether `peers` were found through this machine's grid."""
     hash_on: HashChoice | None = None
     """The devices on which this process hashes; None for the CPU alone."""
+    gpu_option: str = ""
+    """How the user would ask for the GPUs, if the CPU hashes only by default."""
 
     @property
     def devices(self) -> tuple[DeviceInfo, ...]:

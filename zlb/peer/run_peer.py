@@ -56,7 +56,7 @@ from zlb.tracker.known_clusters import ClusterRecorder
 if TYPE_CHECKING:
     from zlb.calls.host.function_owners import FunctionOwners
     from zlb.drivers.system.sandbox.bubblewrap import Sandbox
-    from zlb.kernels.opencl.description import DeviceInfo
+    from zlb.kernels.devices.description import DeviceInfo
 
 
 class PeerStarted(NamedTuple):
@@ -166,7 +166,7 @@ def make_peer_reactor(
             find_version=find_version,
             compare_versions=explain_other_version,
             read_usage=UsageMeter().read,
-            device_probes=make_device_probes(config.worker),
+            device_probes=make_device_probes(devices),
             has_tasks=bool(task_modules),
         ),
     )

@@ -31,6 +31,7 @@ from zlb.membership.grid_target import GridTarget
 from zlb.protocols.search.coordinator.checkpoints import ResumedState
 from zlb.search.checkpoint_file import SearchCheckpoint
 from zlb.search.confirmation_guard import ConfirmationGuard
+from zlb.search.gpu_hint import GpuHint
 from zlb.search.kernel_runs import FixedRuns, KernelRuns, LocalKernelRuns
 from zlb.search.request import SearchRequest
 from zlb.search.run import OpenSearch
@@ -124,6 +125,7 @@ def coordinate(
     has_accused = False
     is_function = isinstance(request.kernel, UserFunction)
     guard = ConfirmationGuard()
+    hint = GpuHint(request)
     oracle = request.make_oracle()
     if is_function:
         oracle = guard.wrap(oracle)
@@ -142,6 +144,7 @@ def coordinate(
                 ended.append(event)
             case NeighbourRefused(where, _, detail):
                 refusals.append(f"{where} refused: {detail}")
+        hint.on_event(event)
         on_event(event)
 
     if target.peers:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -13,11 +15,14 @@ from zlb.protocols.search.coordinator.lease_server import NO_LINKS
 from zlb.protocols.search.worker.device_slots import DeviceProbes
 from zlb.protocols.search.worker.worker import Worker, knows_any_kernel
 
+if TYPE_CHECKING:
+    from zlb.kernels.devices.description import DeviceInfo
+
 
 def make_local_worker(me: NodeId, incarnation: int, config: WorkerConfig, target: GridTarget) -> Worker:
     if target.hash_on is not None:
         config = replace(config, devices=target.hash_on.config)
-    probes = make_device_probes(config)
+    probes = make_device_probes(target.devices)
     return Worker(
         me,
         incarnation,
@@ -29,17 +34,17 @@ def make_local_worker(me: NodeId, incarnation: int, config: WorkerConfig, target
     )
 
 
-def make_device_probes(config: WorkerConfig) -> DeviceProbes | None:
+def make_device_probes(devices: Sequence[DeviceInfo]) -> DeviceProbes | None:
     """Return what a worker needs to use its devices; None if it has none.
 
-    They pause while a run of this account has a GPU, also one that a peer does not lend.
+    Each pauses while a run of this account has its GPU, also one that a peer does not lend.
     """
-    if not config.devices.models:
+    if not devices:
         return None
     from zlb.drivers.account_locks import DeviceLocks
     from zlb.drivers.devices.lengths import count_same_length
     from zlb.drivers.system.gpus import find_gpus
 
     gpus = find_gpus()
-    locks = DeviceLocks(gpus)
-    return DeviceProbes(lambda: not all(map(locks.is_available, gpus.names)), count_same_length)
+    candidates = {device.name: gpus.list_candidates(device.uuid) for device in devices}
+    return DeviceProbes(candidates, DeviceLocks(gpus).is_available, count_same_length)

@@ -132,10 +132,10 @@ class SearchRequest(NamedTuple):
         return self.with_options(verify=Method.NONE, confirms_volunteers=self.has_users_kernel)
 
     def drop_needless_samples(self) -> SearchRequest:
-        """Return the request without samples if they only cost time. Skip this with a device, or with `--verify`.
+        """Return the request without samples if they only cost time. Skip this with `--verify`.
 
-        Samples check the work of peers and devices, and a certificate records them. In a search for one digest they
-        rule out `early_reject`; in other searches they are nearly free.
+        Samples check the work of peers, and a certificate records them. In a search for one digest they rule out
+        `early_reject`; in other searches they are nearly free. A device's own process checks each of its launches.
         """
         is_alone = not self.target.endpoints and self.target.engine is None
         seeks_whole_digests = self.hashes and self.tests_per_hit is None

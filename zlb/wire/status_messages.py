@@ -70,7 +70,7 @@ class MachineUsage(Struct, array_like=True, frozen=True, gc=False):
 
 
 class DeviceStatus(Struct, array_like=True, frozen=True, gc=False):
-    """An OpenCL device that a peer hashes on, with the kernel that it ran last and its rate then."""
+    """A device that a peer hashes on, with the kernel that it ran last and its rate then."""
 
     name: Name
     model: Text

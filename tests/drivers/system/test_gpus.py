@@ -4,6 +4,7 @@ import sys
 
 import pytest
 
+from zlb.drivers.system import gpus as system
 from zlb.drivers.system.gpus import (
     ASSIGNED_VARIABLE,
     CUDA,
@@ -28,12 +29,14 @@ AMD = {
         f"Agent\n  Device Type:             {kind}   \n" for kind in ("CPU", "GPU", "DSP", "GPU")
     )
 }
+JETSON = {"nvidia-smi": "GPU 0: Orin (nvgpu) (UUID: dd44-0)"}
 INSTANCES = "MIG-cc33-0", "MIG-GPU-aa11-0/2/0"
 
 
 @pytest.fixture
 def install(tmp_path, monkeypatch):
     def install(tools, variables, exit_code=0):
+        monkeypatch.setattr(system, "TOOL_DIRECTORIES", [])
         for name in GPU_VARIABLES:
             monkeypatch.delenv(name, raising=False)
         for name, value in (variables | {"PATH": str(tmp_path)}).items():
@@ -79,6 +82,10 @@ def test_whole_gpus_get_the_indices_of_nvidia_smi(install):
     [
         (WHOLE, {}, {"0": "GPU-aa11-0", "1": "GPU-bb22-0"}),
         (WHOLE, {CUDA: "1,GPU-aa"}, {"1": "GPU-bb22-0", "GPU-aa": "GPU-aa11-0"}),
+        (WHOLE, {CUDA: "1,2,0"}, {"1": "GPU-bb22-0"}),
+        (WHOLE, {CUDA: "GPU-ee,0"}, {}),
+        (WHOLE, dict.fromkeys((CUDA, ROCR, ORDINAL), "1"), {"1": "GPU-bb22-0"}),
+        (JETSON, {}, {"0": "GPU-dd44-0"}),
         (WHOLE, {CUDA: "1", ASSIGNED_VARIABLE: "1"}, {}),
         (AMD, {ROCR: "2,3", HIP: "1"}, {"1": "3"}),
         (AMD, {ROCR: "3"}, {"3": "3"}),
@@ -87,6 +94,28 @@ def test_whole_gpus_get_the_indices_of_nvidia_smi(install):
 def test_a_device_has_one_identity_however_it_is_named(install, tools, variables, identities):
     install(tools, variables)
     assert find_gpus().identities == identities
+
+
+@pytest.mark.parametrize(
+    ("tools", "uuid", "names"),
+    [
+        (WHOLE, "bb22-0", ("1",)),
+        (NVIDIA, "cc33-0", INSTANCES[:1]),
+        (JETSON, "dd44-0", ("0",)),
+        (WHOLE, "", ("0", "1")),
+        (AMD, "ee55-0", ("0", "1")),
+    ],
+)
+def test_a_drivers_device_is_matched_by_uuid_or_may_be_any(install, tools, uuid, names):
+    install(tools, {})
+    assert find_gpus().list_candidates(uuid) == names
+
+
+def test_the_tool_is_found_outside_the_path(install, monkeypatch, tmp_path):
+    install(WHOLE, {})
+    monkeypatch.setenv("PATH", str(tmp_path / "other"))
+    monkeypatch.setattr(system, "TOOL_DIRECTORIES", [str(tmp_path)])
+    assert find_gpus().names == ("0", "1")
 
 
 @pytest.mark.parametrize("word", ["2", "MIG-", ""])

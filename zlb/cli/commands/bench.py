@@ -19,7 +19,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.limits import SECOND
 
 if TYPE_CHECKING:
-    from zlb.kernels.opencl.description import DeviceInfo
+    from zlb.kernels.devices.description import DeviceInfo
 
 WHAT, OUTPUT = "What to measure", "Output"
 
@@ -80,7 +80,7 @@ def _bench_device(device: DeviceInfo, kernel: str, aim_ns: int, json: bool) -> b
         process.run(RunId(1), work)
         outcome = outcomes.get()
     if not isinstance(outcome, Measured):
-        say(f"{device.describe()}; {device_report.describe_system()}")
+        say(f"{device.describe()}; {device_report.describe_system(device)}")
         return False
     if json:
         fields = {"event": "bench_device", "kernel": kernel, "seconds": aim_ns / SECOND}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -10,25 +9,21 @@ import click
 
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
+from zlb.core.devices import CPU as CPU
+from zlb.core.devices import read_hash_on
 from zlb.membership.grid_target import GridTarget
 
 if TYPE_CHECKING:
     from zlb.drivers.devices.choice import HashChoice
 
-CPU = "cpu"
-
 
 class DevicesType(types.TextType[str]):
-    """A list of `cpu`, `gpu`, `all` and `opencl:N`. Whether the devices exist is checked only where they are used."""
+    """A list of `cpu`, `gpu`, `all` and devices. Whether they exist is checked only where they are used."""
 
     name = "devices"
 
     def parse(self, text: str) -> str:
-        words = dict.fromkeys(word.strip().lower() for word in text.split(","))
-        for word in words:
-            if not re.fullmatch("cpu|gpu|all|opencl:[0-9]+", word):
-                raise ValueError(f"unknown device {word[:40]!a}; choose from cpu, gpu, all and opencl:N")
-        return ",".join(words)
+        return ",".join(read_hash_on(text))
 
 
 def hash_on_option(heading: str) -> Callable[[shared.Function], shared.Function]:
@@ -38,7 +33,7 @@ def hash_on_option(heading: str) -> Callable[[shared.Function], shared.Function]
         type=DevicesType(),
         default=CPU,
         envvar="ZLB_HASH_ON",
-        help="Devices to hash on: cpu, gpu, all, or a list such as opencl:0,cpu. zlb kernels lists them.",
+        help="Devices to hash on: cpu, gpu, all, or a list such as cuda:0,cpu. zlb kernels lists them.",
     )
 
 
@@ -46,8 +41,11 @@ def find_devices(text: str) -> HashChoice | None:
     """Return None for the CPU alone. Raise `ZlbError` if the extra, a driver or a device is missing."""
     if text == CPU:
         return None
-    from zlb.drivers.devices.choice import choose_devices
+    from zlb.drivers.devices.choice import choose_devices, lacks_extra
+    from zlb.drivers.extras import install_in_clone
 
+    if lacks_extra():
+        install_in_clone("gpu")
     return choose_devices(text.split(","))
 
 
@@ -61,7 +59,9 @@ def add_devices(ctx: click.Context, target: GridTarget) -> GridTarget:
     """Return the target with the devices of `--hash-on`, or warn that they are not used there."""
     text = ctx.params["hash_on"]
     if not target.endpoints:
-        return target._replace(hash_on=find_devices(text))
+        is_default = ctx.get_parameter_source("hash_on") is click.core.ParameterSource.DEFAULT
+        wants_hint = is_default and not ctx.params.get("quiet")
+        return target._replace(hash_on=find_devices(text), gpu_option="--hash-on all" if wants_hint else "")
     if text != CPU:
         name = "--hash-on" if is_typed(ctx) else "ZLB_HASH_ON"
         shared.complain(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import click
 
-from zlb.cli.options import hash_on
 from zlb.cli.options.block_headers import TESTS_MAX, find_wrong_order, integer_spans
 from zlb.cli.options.digest_lists import read_digest_file, suggest_hash
 from zlb.cli.options.kernel_params import merge_params
@@ -212,7 +211,7 @@ def place_request(request: SearchRequest, target: GridTarget, flags: SubmitFlags
     if flags.file_kernel is not None and (method is Method.SPOT or not is_explicit):
         return _choose_file_verification(request, flags)
     if request.can_verify(method):
-        if is_explicit or flags.lend or flags.hash_on not in (None, hash_on.CPU):
+        if is_explicit or flags.lend:
             return request
         return request.drop_needless_samples()
     why = f"kernel {request.job.kernel} has no test samples, so only its hits can be checked"

@@ -8,12 +8,16 @@ from typing import Any
 
 from zlb.core import humanize
 from zlb.core.work import Measured
-from zlb.kernels.opencl.description import DeviceInfo
+from zlb.kernels.devices.description import DeviceInfo
 from zlb.version import __version__
 
+LIBRARIES = {"cuda": "cuda-bindings", "opencl": "pyopencl"}
+"""By `DeviceInfo.runtime`."""
 
-def describe_system() -> str:
-    software = f"zlb {__version__}, pyopencl {version('pyopencl')}, Python {platform.python_version()}"
+
+def describe_system(device: DeviceInfo) -> str:
+    library = LIBRARIES[device.runtime]
+    software = f"zlb {__version__}, {library} {version(library)}, Python {platform.python_version()}"
     return f"{software}, {platform.system()} {platform.release()} {platform.machine()}"
 
 
@@ -24,7 +28,7 @@ def list_device_lines(kernel: str, device: DeviceInfo, measured: Measured) -> li
         "  self-test       passed",
         f"  longest launch  {measured.launch_s * 1000:.0f} ms",
         f"  host CPU        {measured.host_cores:.0%} of a core",
-        f"  system          {describe_system()}",
+        f"  system          {describe_system(device)}",
     ]
 
 
@@ -38,5 +42,5 @@ def make_device_fields(device: DeviceInfo, measured: Measured) -> dict[str, Any]
         "hashrate": measured.per_s,
         "launch_s": measured.launch_s,
         "host_cores": measured.host_cores,
-        "system": describe_system(),
+        "system": describe_system(device),
     }

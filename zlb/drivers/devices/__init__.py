@@ -1,9 +1,9 @@
-"""Hashes on OpenCL devices, each in a child process, so that a driver that crashes or hangs costs only its device.
+"""Hashes on GPUs, each in a child process, so that a driver that crashes or hangs costs only its device.
 
 choice      which devices `--hash-on` means
 lengths     how many candidates one compiled loop serves
 on_demand   starts and ends a device's child
 process     the parent's side of a child
-child       the child, which runs `zlb.kernels.opencl`
+child       the child, which runs `zlb.kernels.devices`
 messages    what the two say, as lines of JSON
 """

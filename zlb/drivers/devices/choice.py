@@ -1,9 +1,10 @@
-"""Finds the OpenCL devices of this machine, and those that `--hash-on` names."""
+"""Finds the devices of this machine, and those that `--hash-on` names."""
 
 from __future__ import annotations
 
 import logging
 import subprocess
+import sys
 from collections.abc import Collection
 from contextlib import suppress
 from importlib.util import find_spec
@@ -18,8 +19,8 @@ from zlb.drivers.devices.messages import CHILD_COMMAND, DeviceListing, DriverSki
 from zlb.drivers.devices.process import describe_exit
 from zlb.drivers.extras import describe_missing
 from zlb.drivers.system.process_trees import start_foreground
+from zlb.kernels.devices.description import DeviceInfo, group_by_identity, has_cuda_bindings
 from zlb.kernels.hashes.functions.registry import HASHES
-from zlb.kernels.opencl.description import DeviceInfo
 
 log = logging.getLogger("zlb.kernels")
 
@@ -44,17 +45,31 @@ class HashChoice(NamedTuple):
 
 
 def choose_devices(words: Collection[str]) -> HashChoice:
-    """Return what `cpu`, `gpu`, `all` and `opencl:N` mean together. Raise `ZlbError` with what is missing."""
+    """Return what `cpu`, `gpu`, `all` and the names of devices mean together. Raise `ZlbError` with what is missing.
+
+    A GPU that several drivers offer is used once: by the name that was given, or else by the first.
+    """
     devices = list_devices()
     known = "; ".join(f"{device.name} is {device.describe()}" for device in devices)
     for word in words:
-        if word.startswith("opencl:") and all(device.name != word for device in devices):
+        if ":" in word and all(device.name != word for device in devices):
             raise ZlbError(f"there is no device {word}; {known}", ExitCode.FAILED)
     wants_gpus = "gpu" in words or "all" in words
     if wants_gpus and not any(device.is_gpu for device in devices):
-        raise ZlbError(f"no OpenCL driver has found a GPU; {known}", ExitCode.FAILED)
-    chosen = [device for device in devices if device.name in words or (wants_gpus and device.is_gpu)]
+        raise ZlbError(f"no driver has found a GPU; {known}", ExitCode.FAILED)
+    chosen = []
+    for group in group_by_identity(devices):
+        if named := [device for device in group if device.name in words]:
+            chosen.append(named[0])
+        elif wants_gpus and group[0].is_gpu:
+            chosen.append(group[0])
     return HashChoice(tuple(chosen[:DEVICES_MAX]), "cpu" in words or "all" in words)
+
+
+def lacks_extra() -> bool:
+    """Return whether a package of the extra `gpu` is missing. Without those of CUDA, OpenCL still works."""
+    wants_cuda = sys.platform in ("linux", "win32")
+    return find_spec("pyopencl") is None or (wants_cuda and not has_cuda_bindings())
 
 
 def list_devices() -> tuple[DeviceInfo, ...]:
@@ -66,7 +81,7 @@ def list_devices() -> tuple[DeviceInfo, ...]:
         try:
             answer, printed = child.communicate(timeout=LISTING_S)
         except subprocess.TimeoutExpired:
-            raise ZlbError(f"an OpenCL driver did not answer in {LISTING_S} s", ExitCode.FAILED) from None
+            raise ZlbError(f"a GPU driver did not answer in {LISTING_S} s", ExitCode.FAILED) from None
         finally:
             child.kill()
     with suppress(msgspec.DecodeError):  # a crash may cut a line
@@ -77,6 +92,7 @@ def list_devices() -> tuple[DeviceInfo, ...]:
                 case DeviceListing(devices):
                     return devices
                 case Fault(why):
-                    raise ZlbError(why, ExitCode.FAILED)
+                    advice = f"; {describe_missing('gpu', 'cuda-bindings')}" if lacks_extra() else ""
+                    raise ZlbError(why + advice, ExitCode.FAILED)
     how = describe_exit(child.returncode, printed)
-    raise ZlbError(f"listing the OpenCL devices failed: {how}", ExitCode.FAILED)
+    raise ZlbError(f"listing the devices failed: {how}", ExitCode.FAILED)

@@ -7,7 +7,7 @@ import sys
 from msgspec import Struct
 
 from zlb.core.work import Measure, Measured, Searched, SearchRange
-from zlb.kernels.opencl.description import DeviceInfo
+from zlb.kernels.devices.description import DeviceInfo
 
 CHILD_COMMAND = [sys.executable, "-P", "-m", "zlb.drivers.devices.child"]
 """Without arguments it answers with `DeviceListing` or `Fault`. With a device and a nice value it follows orders."""

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from zlb.core.ids import RunId
 from zlb.core.work import DeviceLost, Measure, Outcome, SearchRange
 from zlb.drivers.devices.process import DeviceProcess, describe_loss
-from zlb.kernels.opencl.description import DeviceInfo
+from zlb.kernels.devices.description import DeviceInfo
 
 log = logging.getLogger("zlb.kernels")
 

@@ -27,7 +27,7 @@ from zlb.core.work import DeviceLost, Measure, Outcome, SearchRange, WorkFailed
 from zlb.drivers.devices import messages
 from zlb.drivers.system.process_trees import ProcessTree
 from zlb.green_threads import make_queue
-from zlb.kernels.opencl.description import DeviceInfo
+from zlb.kernels.devices.description import DeviceInfo
 
 log = logging.getLogger("zlb.kernels")
 

@@ -113,14 +113,13 @@ def directory() -> Path:
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "zlb" / "kernels"
 
 
-def _locate_file(spec: Spec) -> Path:
-    # `repr(spec)` is the same in every process. If it names no CPU, the code is for this machine's.
-    made_for = repr(spec) + ("" if spec.variant.cpu else repr(host()))
-    return directory() / f"{spec.name}-{spec.variant.name}-{fingerprint(made_for)}.o"
+def locate_file(name: str, target: Target, made_from: str, suffix: str) -> Path:
+    """Return the file for some code. `made_from` has all that it depends on, apart from zlb's own source."""
+    return directory() / f"{name}-{target.name}-{fingerprint(made_from)}.{suffix}"
 
 
-def _load_code(spec: Spec) -> bytes:
-    file = _locate_file(spec)
+def load_file(file: Path, make: Callable[[], bytes]) -> bytes:
+    """Return the code in a file. If that is missing or damaged, `make` the code and write it."""
     try:
         content = file.read_bytes()
     except OSError:
@@ -128,15 +127,28 @@ def _load_code(spec: Spec) -> bytes:
     checksum, code = content[:_CHECKSUM_BYTES], content[_CHECKSUM_BYTES:]
     if code and checksum == hashlib.sha256(code).digest():
         return code
-    notice = f"compiling {spec.name} (only the first time)"
-    if not log_once(notice, level=logging.INFO, logger=__name__):
-        log.debug("%s", notice)
-    log.debug("... as %s", spec)
     started = time.perf_counter()
-    code = compile_loop(spec)
+    code = make()
     log.debug("compiled in %.2f s", time.perf_counter() - started)
     write_file(file, hashlib.sha256(code).digest() + code)
     return code
+
+
+def _locate_file(spec: Spec) -> Path:
+    # `repr(spec)` is the same in every process. If it names no CPU, the code is for this machine's.
+    made_for = repr(spec) + ("" if spec.variant.cpu else repr(host()))
+    return locate_file(spec.name, spec.variant, made_for, "o")
+
+
+def _load_code(spec: Spec) -> bytes:
+    def compile_with_notice() -> bytes:
+        notice = f"compiling {spec.name} (only the first time)"
+        if not log_once(notice, level=logging.INFO, logger=__name__):
+            log.debug("%s", notice)
+        log.debug("... as %s", spec)
+        return compile_loop(spec)
+
+    return load_file(_locate_file(spec), compile_with_notice)
 
 
 def compile_loop(spec: Spec) -> bytes:

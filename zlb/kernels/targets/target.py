@@ -36,6 +36,10 @@ class Target(Struct, frozen=True):
     """Whether a vector instruction replaces one of its operands, so that keeping that value costs a copy."""
     unrolls_rounds: bool = False
     """Whether SHA-2 is faster with all its rounds written out than with a loop over them."""
+    fuses_rotations: bool = False
+    """Whether one instruction rotates a 32-bit word and adds it to another, as NVIDIA's `LEA.HI` does."""
+    has_multiply_pipe: bool = False
+    """Whether multiply-adds run beside the other integer instructions, at the same rate. See `pipes`."""
 
     is_native: bool = True
     """Whether the code runs in this process. Only such code can call the C library, whose rounding Python has, or

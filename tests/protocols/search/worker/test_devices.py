@@ -43,6 +43,10 @@ def make_bench(uses_cpu=True, kernel="k", probes=None):
     return bench
 
 
+def probe(locked=(), gpus=("0",), count=None):
+    return DeviceProbes({GPU: gpus}, lambda gpu: gpu not in locked, lambda *_: count)
+
+
 def list_runs(bench):
     return [(run.device, run.stop - run.start) for run in bench.out.values() if isinstance(run, SearchRange)]
 
@@ -151,7 +155,49 @@ def test_a_device_stops_while_a_command_has_a_gpu():
 
 
 def test_a_device_yields_to_another_process_that_has_locked_a_gpu():
-    bench = make_bench(probes=DeviceProbes(is_locked=lambda: True, count_same_length=lambda *_: None))
+    bench = make_bench(probes=probe(locked=["0"]))
+    bench.lease(LEASE)
+    assert list_runs(bench) == [("", 100)] * 4
+
+
+def test_a_device_goes_on_while_others_have_another_gpu():
+    bench = make_bench(uses_cpu=False, probes=probe(locked=["0"], gpus=["1"]))
+    bench.lease(LEASE)
+    assert bench.capacity.acquire("command", COMMAND)
+    bench.do(bench.core.on_capacity(0))
+    assert list_runs(bench) == [(GPU, 100_000)] * 2 and not bench.stopped
+
+
+def test_a_device_lets_go_of_a_reserved_gpu_once_its_runs_have_stopped():
+    bench = make_bench(uses_cpu=False)
+    bench.lease(LEASE)
+    assert bench.capacity.acquire("command", COMMAND)
+    bench.do(bench.core.on_capacity(0))
+    for run_id in (1, 2):
+        assert ReleaseDevice(GPU) not in bench.out.values()
+        bench.finish(run_id, outcome=Searched(bench.out[run_id].start, (), 0))
+    assert ReleaseDevice(GPU) in bench.out.values()
+
+
+def test_an_idle_device_notices_the_lock_of_another_process():
+    locked = []
+    bench = make_bench(probes=probe(locked))
+    assert bench.core.deadline() == 250 * MS, "a local search would take an earlier one for a suspension"
+    bench.tick(250 * MS)
+    assert not bench.out and bench.core.deadline() == 500 * MS
+    locked.append("0")
+    bench.tick(250 * MS)
+    assert list(bench.out.values()) == [ReleaseDevice(GPU)]
+    assert bench.core.deadline() > SECOND, "without a process there is nothing to poll for"
+
+
+def test_a_failed_device_has_no_trial_while_its_gpu_is_reserved():
+    locked = []
+    bench = make_bench(uses_cpu=False, probes=probe(locked))
+    bench.do(bench.core.measure_devices(Measure("k", b"", 2, MS)))
+    bench.do(bench.core.on_done(0, 1, DeviceLost("it crashed")))
+    locked.append("0")
+    bench.tick(5 * SECOND)
     bench.lease(LEASE)
     assert list_runs(bench) == [("", 100)] * 4
 
@@ -220,9 +266,7 @@ def test_a_failed_device_gets_leases_again_only_after_a_trial():
     [(True, 0, 3000, 0), (True, 0, 5000, 2), (False, 0, 3000, 2), (True, 2, 3000, 2)],
 )
 def test_a_short_length_is_left_to_slots_that_can_search_it(uses_cpu, taken_slots, count, runs):
-    bench = make_bench(
-        uses_cpu, probes=DeviceProbes(is_locked=lambda: False, count_same_length=lambda *_: count)
-    )
+    bench = make_bench(uses_cpu, probes=probe(count=count))
     assert bench.capacity.acquire("calls", Needs(slots=taken_slots))
     bench.lease(LEASE)
     bench.do(bench.core.on_capacity(0))
@@ -230,7 +274,7 @@ def test_a_short_length_is_left_to_slots_that_can_search_it(uses_cpu, taken_slot
 
 
 def test_an_idle_device_takes_over_from_a_slot_that_stands_still():
-    bench = make_bench(probes=DeviceProbes(is_locked=lambda: False, count_same_length=lambda *_: 500))
+    bench = make_bench(probes=probe(count=500))
     bench.lease(LeaseGrant(0, 500, 1))
     for run_id in list(bench.out):
         bench.finish(run_id)

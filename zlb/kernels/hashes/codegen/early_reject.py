@@ -14,7 +14,7 @@ uses the ordinary loop.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from zlb.kernels.hashes.codegen.partial_evaluation import Lanes, PartialEvaluator, Step, Word
 from zlb.kernels.hashes.functions.hash_function import HashFunction, rotl
@@ -37,20 +37,21 @@ def find_earliest_test(
     depths: dict[Word, int] = defaultdict(int)
     for step in e.steps.values():
         depths[step.result] = 1 + max(depths[operand] for operand in step.operands)
-    known = solve_backwards(e, digest, given)
+    known = solve_backwards(e, digest, given, e.steps.values())
     # Of two that are equally deep, the one that was found later is further from the digest.
     return min(reversed(known.items()), key=lambda item: depths[item[0]])
 
 
 def solve_backwards(
-    e: PartialEvaluator, digest: Mapping[Lanes, Word], given: Collection[Word]
+    e: PartialEvaluator, digest: Mapping[Lanes, Word], given: Collection[Word], steps: Iterable[Step]
 ) -> dict[Lanes, Word]:
     """Return all words whose values follow from the values in `digest`, with those values.
 
-    The words in `given` differ between lanes, but do not depend on earlier rounds. Values may be computed from them.
+    `steps` have computed the digest. The words in `given` differ between lanes, but do not depend on earlier rounds.
+    Values may be computed from them.
     """
     steps_of: dict[Word, list[Step]] = defaultdict(list)
-    for step in e.steps.values():
+    for step in steps:
         for word in (step.result, *step.operands):
             steps_of[word].append(step)
     known, unvisited = dict(digest), list(digest)

@@ -1,4 +1,4 @@
-"""Compares OpenCL loops with hashlib, and prints one line for each. Usage: opencl_sweep.py DRIVER GROUP
+"""Compares the loops of a device with hashlib, and prints one line for each. Usage: device_sweep.py DRIVER GROUP
 
 It is a program, so that it can run under Oclgrind. A `wide` case tries each word that a loop can iterate over.
 """
@@ -6,15 +6,20 @@ It is a program, so that it can run under Oclgrind. A `wide` case tries each wor
 import os
 import random
 import sys
+import time
+from types import SimpleNamespace
 from typing import NamedTuple
 
 import numpy as np
+from msgspec.structs import replace
 
 from zlb.kernels import load_kernel
+from zlb.kernels.devices.launches import Pipeline
+from zlb.kernels.devices.runtimes import list_devices, open_device
 from zlb.kernels.hashes.functions.registry import HASHES
+from zlb.kernels.hashes.gpu import search as device_search
+from zlb.kernels.hashes.gpu.range_run import RangeRun
 from zlb.kernels.interface import Pattern
-from zlb.kernels.opencl import search as device_search
-from zlb.kernels.opencl.pipeline import Pipeline, RangeRun
 
 SAMPLES = Pattern(15, 5), Pattern(0xF0, 0x70), Pattern(0x8000_0003, 2), Pattern(0xFF00_0000, 0)
 HEADER = {"prefix": bytes(range(76)), "encoding": "u32le", "match": "bitcoin", "difficulty": 5}
@@ -30,7 +35,7 @@ class Case(NamedTuple):
     params: dict
     start: int = 10**9 - 7 + 10**6
     count: int = 2500
-    is_nvidia: bool = False
+    fuses_rotations: bool = False
     is_wide: bool = False
 
 
@@ -50,12 +55,12 @@ def draw_case(rng):
     params |= rng.choice(goals)
     if kernel != "hash160":
         params["times"] = rng.choice([1, 1, 1, 2, 4])
-    return Case(kernel, params, rng.randrange(10**6, 2**32 - 10**4), is_nvidia=rng.random() < 0.5)
+    return Case(kernel, params, rng.randrange(10**6, 2**32 - 10**4), fuses_rotations=rng.random() < 0.5)
 
 
 GROUPS = {
     "layouts": [
-        Case("md5", {"difficulty": 4}, 9_000, 2000),
+        Case("md5", {"difficulty": 4}, 99_000, 2000),
         Case("md5", {"difficulty": 1}, count=8000),
         Case("md5", {"difficulty": 5, "encoding": "hex", "match": "leading"}, 2**64 - 2500),
         Case("md5", {"at_least": b"\xf8" + bytes(15), "encoding": "[a-z]:4-6"}, 26**4 + 26**5 - 1000),
@@ -66,8 +71,8 @@ GROUPS = {
         Case("sha1", ONE_DIGEST),
     ],
     "hashes": [
-        Case("sha256", ONE_DIGEST, is_nvidia=True),
-        Case("sha256d", HEADER | {"versions": 8}, 2**34 - 1001, is_nvidia=True),
+        Case("sha256", ONE_DIGEST, fuses_rotations=True),
+        Case("sha256d", HEADER | {"versions": 8}, 2**34 - 1001, fuses_rotations=True),
         Case("sha512", {"target": b"\x07" + bytes(63), "match": "leading"}),
         Case("sha3_256", {"difficulty": 5}),
         Case("blake2b", {"difficulty": 5}),
@@ -77,13 +82,19 @@ GROUPS = {
         Case("md5", LIST | MASK | {"then": "hex,md5"}, is_wide=True),
         Case("sha1", ONE_DIGEST | MASK | {"then": "sha512"}),
         Case("blake2b-160", LIST | {"times": 6, "then": "hex,sha1"}),
-        Case("md5", ONE_DIGEST | {"then": "hex,sha256"}, is_nvidia=True),
+        Case("md5", ONE_DIGEST | {"then": "hex,sha256"}, fuses_rotations=True),
+    ],
+    "generations": [
+        Case("md5", LIST | MASK | {"times": 3, "suffix": b"s" * 70, "then": "hex,md5"}),
+        Case("sha1", ONE_DIGEST),
+        Case("sha256", {"difficulty": 5}),
+        Case("blake2b", {"difficulty": 5}),
     ],
     "small": [
         Case("md5", {"difficulty": 3, "times": 3, "suffix": b"s" * 70}, count=300),
         Case("md5", ONE_DIGEST | {"encoding": "[a-z]:5"}, 26**4 - 150, 300, is_wide=True),
         Case("sha1", {"difficulty": 0}, count=4096),
-        Case("sha256d", HEADER | {"versions": 4}, 2**34 - 100, 100, is_nvidia=True),
+        Case("sha256d", HEADER | {"versions": 4}, 2**34 - 100, 100, fuses_rotations=True),
         Case("blake2b", {"difficulty": 3, "prefix": b"p" * 200}, count=100),
     ],
     "more": [
@@ -108,7 +119,7 @@ def search_on_cpu(kernel, params, case, patterns, simd):
     return kernel.prepare(params).search(case.start, case.start + case.count, flag, 4096, patterns)
 
 
-def compare(pipeline, case, oracles):
+def compare(pipeline, target, case, oracles):
     kernel = load_kernel(case.kernel)
     params = case.params
     patterns = SAMPLES
@@ -125,22 +136,49 @@ def compare(pipeline, case, oracles):
     assert expected[0].hits, case
     for number in range(1 + case.is_wide):
         device_search.choose_loop = lambda loops, size, number=number: loops[number]
-        search = device_search.DeviceSearch(kernel.puzzle(params), case.is_nvidia)
-        found = pipeline.finish(RangeRun(search, case.start, case.start + case.count, 4096, patterns))
+        fuses = case.fuses_rotations or target.fuses_rotations
+        search = device_search.DeviceSearch(kernel.puzzle(params), replace(target, fuses_rotations=fuses))
+        found = pipeline.finish(RangeRun(search, case.start, case.start + case.count, 4096, patterns)).found
         print("equal" if all(found == each for each in expected) else f"DIFFERENT {case}", flush=True)
 
 
-def main(driver, group):
-    from zlb.kernels.opencl.device import Device, list_devices
+def compare_far_offsets(device, target):
+    """Try a sliver of launches with over 2**32 integers: 64 places of each line, and one column of each row."""
+    for encoding, number, n in (
+        ("mask:" + "?a" * 8, 1, 90 * 95**4 + 7),
+        ("[a-z0-9]:8", 0, 3_400_000 * 36**2),
+    ):
+        kernel = load_kernel("md5")
+        (digest,) = kernel.puzzle({"encoding": encoding, "difficulty": 0}).digests([n])
+        search = device_search.DeviceSearch(kernel.puzzle({"encoding": encoding, "digest": digest}), target)
+        device_search.choose_loop = lambda loops, size, number=number: loops[number]
+        planner = SimpleNamespace(find_size=lambda loop: 2**33, request=lambda loop: True)
+        order = search.make_order(range(5, n + 1), (), planner)
+        arguments = order.make_arguments(1)
+        if number:
+            arguments = arguments._replace(items=64)
+        else:
+            arguments.scalars[5] = 1  # the columns of a run
+        launch = device.launch(device.compile(order.loop.program), order.loop, arguments)
+        while not launch.is_done:
+            time.sleep(0.01)
+        print("equal" if n - 5 in launch.take_offsets() else f"DIFFERENT {encoding}", flush=True)
 
-    device = Device(next(info for info, _ in list_devices() if driver in info.driver))
+
+def main(driver, group):
+    info = next(info for info in list_devices(sys.exit) if driver == info.name or driver in info.driver)
+    device = open_device(info)
+    if group == "far":
+        compare_far_offsets(device, info.target)
+        return
     if group == "small":
         device_search.PROOF_COUNT = 32  # Oclgrind interprets
     device_search.RECORDS_MAX = 10**9  # so that frequent hits overflow the buffer
     device.items_wanted = 64  # so that work items iterate, as they do in long launches
     pipeline = Pipeline(device)
+    pipeline.request = lambda loop: True  # so that it waits for the chosen loop, and compiles no other
     for case in GROUPS[group]:
-        compare(pipeline, case, ["hashlib", "llvmlite"] if group in NIGHTLY else ["hashlib"])
+        compare(pipeline, info.target, case, ["hashlib", "llvmlite"] if group in NIGHTLY else ["hashlib"])
 
 
 if __name__ == "__main__":

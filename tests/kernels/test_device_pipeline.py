@@ -2,16 +2,20 @@
 
 import hashlib
 import random
+from concurrent.futures import Future
 from types import SimpleNamespace
 
 import pytest
 
 from zlb.kernels import KernelError, load_kernel
+from zlb.kernels.devices import launches, programs
+from zlb.kernels.devices.description import WrongResult
+from zlb.kernels.devices.launches import Pipeline
+from zlb.kernels.hashes.gpu import search
+from zlb.kernels.hashes.gpu.range_run import RangeRun
+from zlb.kernels.hashes.gpu.search import DeviceSearch
 from zlb.kernels.interface import Pattern
-from zlb.kernels.opencl import pipeline, search
-from zlb.kernels.opencl.description import WrongResult
-from zlb.kernels.opencl.pipeline import Pipeline, RangeRun
-from zlb.kernels.opencl.search import DeviceSearch
+from zlb.kernels.targets.gpus import OPENCL
 
 START = 10**9
 SAMPLES = (Pattern(63, 5),)
@@ -56,6 +60,7 @@ class FakeDevice:
         self.now = self.busy_until = self.idle_s = 0.0
         self.in_flight = self.most_in_flight = self.sleeps = 0
         self.counts = []
+        self.compiled = []
 
     def perf_counter(self):
         self.now += 1e-6
@@ -67,8 +72,11 @@ class FakeDevice:
         self.sleeps += 1
         self.now += seconds
 
-    def launch(self, loop, arguments):
-        first_row, first_line, first_place, end_line, end_place, _, _, _, *tests = arguments.scalars
+    def compile(self, program):
+        self.compiled.append(program)
+
+    def launch(self, code, loop, arguments):
+        first_row, first_line, first_place, end_line, end_place, _, _, _, _, *tests = arguments.scalars
         start = (first_row * loop.shape.span + first_line) * loop.shape.width + first_place
         count = (end_line - first_line) * loop.shape.width + end_place - first_place
         offsets = self.falsify(self.search(start, count, tests, loop.shape.rejects_early))
@@ -81,17 +89,36 @@ class FakeDevice:
 
     def search(self, start, count, tests, rejects_early):
         patterns = (
-            [(2**32 - 1, tests[3])] if rejects_early else list(zip(tests[::2], tests[1::2], strict=True))
+            [(2**32 - 1, tests[3]), (2**32 - 1, tests[7])]
+            if rejects_early
+            else list(zip(tests[::2], tests[1::2], strict=True))
         )
         words = enumerate(map(word, range(start, start + count)))
         return [at for at, tested in words if any(tested & mask == value for mask, value in patterns)]
 
 
+class NoThreads:
+    """Compiles at once, in place of the pool."""
+
+    def __init__(self, *_):
+        pass
+
+    def submit(self, function, argument):
+        future = Future()
+        future.set_result(function(argument))
+        return future
+
+
+def plan(size, is_compiled=True):
+    return SimpleNamespace(find_size=lambda loop: size, request=lambda loop: is_compiled)
+
+
 @pytest.fixture
 def device(monkeypatch):
     fake = FakeDevice()
-    monkeypatch.setattr(pipeline, "time", fake)
-    monkeypatch.setattr(pipeline, "BLOCKS_MIN", 500)
+    monkeypatch.setattr(launches, "time", fake)
+    monkeypatch.setattr(programs, "ThreadPoolExecutor", NoThreads)
+    monkeypatch.setattr(launches, "BLOCKS_MIN", 500)
     monkeypatch.setattr(search, "PROOF_COUNT", 50)
     # A canary at the very end of a range is so short that a fault shows as another.
     monkeypatch.setattr(search, "random", SimpleNamespace(Random=lambda: random.Random(1)))
@@ -100,7 +127,7 @@ def device(monkeypatch):
 
 
 def make_search(**params):
-    return DeviceSearch(load_kernel("md5").puzzle(params or {"difficulty": 8}), False)
+    return DeviceSearch(load_kernel("md5").puzzle(params or {"difficulty": 8}), OPENCL)
 
 
 def list_hits(stop, start=START):
@@ -109,23 +136,52 @@ def list_hits(stop, start=START):
 
 def test_a_full_buffer_loses_no_hit_or_sample(device):
     device.records_max = 12
-    found = Pipeline(device).finish(RangeRun(make_search(), START, START + 6000, 4096, SAMPLES))
+    found = Pipeline(device).finish(RangeRun(make_search(), START, START + 6000, 4096, SAMPLES)).found
     assert [hit.n for hit in found.hits] == list_hits(START + 6000)
     assert found.samples == (tuple(n for n in range(START, START + 6000) if word(n) & 63 == 5),)
     assert sum(device.counts) > 7000, "nothing was searched again"
 
 
 def test_a_search_ends_right_after_the_last_wanted_hit(device):
-    found = Pipeline(device).finish(RangeRun(make_search(), START, START + 10**6, 3, SAMPLES))
+    found = Pipeline(device).finish(RangeRun(make_search(), START, START + 10**6, 3, SAMPLES)).found
     hits = list_hits(START + 3000)[:3]
     assert ([hit.n for hit in found.hits], found.stopped_at) == (hits, hits[-1] + 1)
     assert max(found.samples[0]) < found.stopped_at
 
 
 def test_short_numbers_need_no_loop(device):
-    found = Pipeline(device).finish(RangeRun(make_search(), 0, 10_000, 4096))
-    assert [hit.n for hit in found.hits] == list_hits(10_000, 0)
+    found = Pipeline(device).finish(RangeRun(make_search(), 90_000, 100_000, 4096)).found
+    assert [hit.n for hit in found.hits] == list_hits(100_000, 90_000)
     assert device.counts == []
+
+
+def test_the_next_lengths_are_compiled_before_the_first_launch(device):
+    device.items_wanted = 2**20  # a large GPU
+    feeder = Pipeline(device)
+    prepared = make_search()
+    feeder.runs.append(RangeRun(prepared, 0, 2**20, 4096))
+    feeder.advance()
+    orders = [prepared.make_order(range(10**power, 2**64), (), plan(100)) for power in range(5, 11)]
+    assert device.compiled == [order.loop.program for order in orders]
+    assert device.counts == []
+
+
+def test_a_fast_device_compiles_further_ahead(device):
+    device.items_wanted = 1
+    run = RangeRun(make_search(), START - 10**6, START - 10**6 + 3000, 4096)
+    Pipeline(device).finish(run)
+    assert len(device.compiled) == 2
+
+
+def test_the_parent_hears_of_a_compilation_after_all_other_progress(device):
+    events = []
+    prepared = DeviceSearch(
+        load_kernel("md5").puzzle({"difficulty": 8}), OPENCL, lambda: events.append("progress")
+    )
+    launch = device.launch
+    device.launch = lambda *arguments: events.append("launch") or launch(*arguments)
+    Pipeline(device, lambda: events.append("compile")).finish(RangeRun(prepared, START, START + 9, 1))
+    assert events[events.index("launch") - 1] == "compile"
 
 
 def test_a_range_that_does_not_fit_is_refused():
@@ -223,23 +279,32 @@ def test_the_proof_needs_each_test_of_a_loop(device, blind):
 def test_a_fast_device_iterates_over_the_word_that_lets_md5_be_undone_furthest():
     prepared = make_search(digest=bytes(16), encoding="[a-z]:7")
 
-    def choose_width(size):
-        return prepared.make_order(range(10**9), (), lambda loop: size).loop.shape.width
+    def choose_width(*planned):
+        return prepared.make_order(range(10**9), (), plan(*planned)).loop.shape.width
 
     assert (choose_width(10**5), choose_width(10**9)) == (1, 26**3)
+    assert choose_width(10**9, False) == 1, "it does not wait for the better loop"
+
+
+@pytest.mark.parametrize(("encoding", "count"), [("mask:" + "?a" * 8, 2**36), ("dec:17", 10 * 2**30)])
+def test_only_the_number_of_work_items_limits_a_launch(monkeypatch, encoding, count):
+    monkeypatch.setattr(search, "choose_loop", lambda loops, size: loops[0])
+    order = make_search(digest=bytes(16), encoding=encoding).make_order(range(10 * 2**36), (), plan(2**36))
+    assert len(order.integers) == count
+    assert order.make_arguments(1).items < 2**31
 
 
 def test_a_puzzles_bytes_do_not_become_source_code():
     def write(text):
         prepared = make_search(difficulty=8, prefix=text, suffix=text, encoding=f"[{text.decode()}]:9")
-        return prepared.make_order(range(100), (), lambda loop: 100).loop.source.text
+        return prepared.make_order(range(100), (), plan(100)).loop.source.text
 
     assert write(b"abcde") == write(b'"}*/;')
 
 
 def test_a_search_for_one_digest_reports_samples(device):
     run = RangeRun(make_search(digest=bytes(16)), START, START + 500, 1, SAMPLES)
-    assert Pipeline(device).finish(run).samples == (
+    assert Pipeline(device).finish(run).found.samples == (
         tuple(n for n in range(START, START + 500) if word(n) & 63 == 5),
     )
 
@@ -252,10 +317,10 @@ def test_the_proof_of_the_next_loop_is_not_charged_to_a_launch(device, monkeypat
     assert run.busy_s == pytest.approx(0.04, abs=0.015)
 
 
-def test_a_costly_puzzle_has_results_before_anything_is_compiled(device):
+def test_a_costly_puzzle_has_results_before_anything_is_launched(device):
     costly = make_search(times=1000, difficulty=2)
     short = RangeRun(costly, 900, 940, 100)
-    assert short.done < short.stop, "it can be stopped meanwhile"
+    assert short.advance_on_host() and short.done < short.stop, "it can be stopped meanwhile"
     line = Pipeline(device)
     line.runs += [short, RangeRun(costly, START, START + 1, 1)]
     while not line.advance():
@@ -266,7 +331,7 @@ def test_a_costly_puzzle_has_results_before_anything_is_compiled(device):
 
 def test_a_proof_runs_the_same_kernel_with_few_repeats():
     costly = make_search(times=1000, difficulty=60)
-    order = costly.make_order(range(START, START + 9), (), lambda loop: 9)
+    order = costly.make_order(range(START, START + 9), (), plan(9))
     proof = next(costly.list_proofs(order))
     assert proof.loop.shape == order.loop.shape
     assert (proof.loop.chain.hash_count, order.loop.chain.hash_count) == (4, 1000)

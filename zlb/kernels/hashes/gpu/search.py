@@ -4,29 +4,30 @@ Three checks keep a faulty device from losing hits, and its peer from being bann
 
 * Before a loop is used, it must find digests that hashlib has computed, in each of its tests.
 * hashlib hashes every integer that a launch reports. One that matches no test is a fault.
-* Each launch must find a *canary*: the digest of one of its integers, drawn at random. A loop that rejects early can
-  look for only one digest, so an additional short launch plants the canary.
+* Each launch must find a *canary*: the digest of one of its integers, drawn at random.
 
 Any fault raises `WrongResult`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Sequence
+from itertools import batched
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from zlb.kernels.devices.description import WrongResult
+from zlb.kernels.devices.interface import RECORDS_MAX, LaunchArguments
+from zlb.kernels.devices.launches import Planner
 from zlb.kernels.hashes.codegen.early_reject import can_gain
+from zlb.kernels.hashes.gpu.loop import DeviceLoop, choose_loop, list_loops
+from zlb.kernels.hashes.gpu.source import DIGESTS, TESTS
 from zlb.kernels.hashes.puzzle import Puzzle
 from zlb.kernels.hashes.puzzles.matching import NOWHERE
 from zlb.kernels.hashes.searching.loop_proof import GO_ON, REPEATS_MAX
-from zlb.kernels.hashes.searching.search import FEW, Findings, HashSearch, Segment
+from zlb.kernels.hashes.searching.search import Findings, HashSearch, Segment
 from zlb.kernels.interface import Pattern
-from zlb.kernels.opencl.description import WrongResult
-from zlb.kernels.opencl.loop import DeviceLoop, choose_loop, list_loops
-from zlb.kernels.opencl.source import RECORDS_MAX, TESTS
+from zlb.kernels.targets.target import Target
 
 ALL_BITS = 0xFFFF_FFFF
 PROOF_MASK = 0x7FFF_FFFE
@@ -37,36 +38,40 @@ PROOF_LAUNCHES = 4
 LISTED_SHARE = 2.0**-31
 """The share of all integers that pass `digest_filter`, for each listed digest."""
 LAYOUTS_MAX = 64
+HOST_COUNT_MAX = 100_000
 HOST_FACTOR = 16
-"""A driver takes seconds to compile a loop. So hashlib gets this many times the bytes that it gets on the CPU, which
-is at most about a second of work."""
+"""hashlib tests a length of message with so few candidates, sooner than its loop would be compiled. For costly puzzles
+it gets at most this many times the bytes that it gets on the CPU, which is about a second of work."""
 
 
 class Order(NamedTuple):
-    """What one launch searches, and what it has to find."""
+    """What one launch searches, and what it has to find; implements `launches.Order`."""
 
     loop: DeviceLoop
     base: int
     """The integer that the loop's number 0 stands for."""
     integers: range
     tests: Sequence[Pattern] | bytes
-    """Patterns, or the only digest that a loop which rejects early looks for."""
+    """Patterns, or the joined digests that a loop which rejects early looks for."""
     planted: tuple[int, ...]
 
     @property
     def offsets(self) -> range:
         return range(self.integers.start - self.base, self.integers.stop - self.base)
 
+    def make_arguments(self, items_wanted: int) -> LaunchArguments:
+        return self.loop.make_arguments(self.offsets, self.tests, items_wanted)
+
 
 class DeviceSearch(HashSearch):
     """Describes the launches for one puzzle, and checks their results. `on_progress` is called after each hash."""
 
     def __init__(
-        self, puzzle: Puzzle, is_nvidia: bool, on_progress: Callable[[], None] = lambda: None
+        self, puzzle: Puzzle, target: Target, on_progress: Callable[[], None] = lambda: None
     ) -> None:
         super().__init__(puzzle)
         self.puzzle = puzzle
-        self._is_nvidia = is_nvidia
+        self._target = target
         self._on_progress = on_progress
         self._loops: dict[tuple[int, bool], list[DeviceLoop]] = {}
         """By `Segment.key`, and by whether they reject early."""
@@ -79,9 +84,8 @@ class DeviceSearch(HashSearch):
         """
         start = integers.start
         stop = min(integers.stop, start + self._slice)
-        few = min(FEW, HOST_FACTOR * self._few)
         for segment in self._split_range(start, stop):
-            if self.puzzle.versions or self.puzzle.encoding.count_values(segment.key) > few:
+            if not self._is_for_hashlib(segment):
                 break
             end = self._to_integer(segment, segment.end)
             start = self._search_by_hashlib(range(start, end), GO_ON, patterns, found)
@@ -90,33 +94,39 @@ class DeviceSearch(HashSearch):
                 break
         return start
 
-    def make_order(
-        self, integers: range, patterns: Sequence[Pattern], find_size: Callable[[DeviceLoop], int]
-    ) -> Order:
-        """Describe a launch for the beginning of `integers`. `find_size` says how many a loop may get."""
+    def list_coming_loops(self, integers: range, patterns: Sequence[Pattern]) -> Iterator[DeviceLoop]:
+        """Yield the loop with which each length of message in `integers` would begin, without those for hashlib."""
+        if self.puzzle.versions:  # all headers have one length
+            return
+        for segment in self._split_range(integers.start, min(integers.stop, self.puzzle.capacity)):
+            if not self._is_for_hashlib(segment):
+                yield self._get_loops(segment, self._rejects_early(patterns))[0]
+
+    def make_order(self, integers: range, patterns: Sequence[Pattern], planner: Planner) -> Order:
+        """Describe a launch for the beginning of `integers`.
+
+        It uses a layout's first loop until a better one is compiled, so a search waits only once for each layout.
+        """
         segment = next(self._split_range(integers.start, integers.stop))
-        digest = self.puzzle.rule.digest
-        rejects_early = digest is not None and not patterns and can_gain(self._chain.stages[-1].function)
+        rejects_early = self._rejects_early(patterns)
         loops = self._get_loops(segment, rejects_early)
         tests = [self._test.pattern, *patterns]
         recorded = sum(2.0 ** -pattern.mask.bit_count() for pattern in tests if pattern != NOWHERE)
         recorded += len(self._test.listed) * LISTED_SHARE
-        size = min(find_size(loops[0]), int(RECORDS_MAX / 2 / recorded))
+        size = min(planner.find_size(loops[0]), int(RECORDS_MAX / 2 / recorded))
+        loop = choose_loop(loops, size)
+        if loop is not loops[0] and not planner.request(loop):
+            loop = loops[0]
+        size = min(size, loop.count_max)
         left = min(integers.stop, self._to_integer(segment, segment.end)) - integers.start
         launches = -(-left // size)  # of equal size: a very short last one would leave the device idle
         some = range(integers.start, integers.start + -(-left // launches))
-        loop = choose_loop(loops, size)
-        if digest is not None and rejects_early:
-            return Order(loop, segment.base, some, digest, ())
         canary = self._rng.choice(some)
+        digest = self.puzzle.rule.digest
+        if digest is not None and rejects_early:
+            return Order(loop, segment.base, some, digest + self._hash(loop, canary), (canary,))
         tests.append(Pattern(ALL_BITS, self.sampled_word(self._hash(loop, canary))))
         return Order(loop, segment.base, some, tests, (canary,))
-
-    def make_canary(self, order: Order) -> Order:
-        """Describe a short launch of the same loop, with digests planted at random."""
-        start = self._rng.choice(order.integers)
-        some = range(start, min(order.integers.stop, start + PROOF_COUNT))
-        return self._plant(order, some, self._rng.choices(some, k=TESTS))
 
     def list_proofs(self, order: Order) -> Iterator[Order]:
         """Describe the launches that prove a loop. They lie all over its layout, with digests at their ends too.
@@ -165,7 +175,8 @@ class DeviceSearch(HashSearch):
             raise WrongResult(f"its {name} loop missed a planted digest")
         tests = order.tests
         if isinstance(tests, bytes):
-            tests = [Pattern(ALL_BITS, self.sampled_word(tests))]
+            digests = map(bytes, batched(tests, len(tests) // DIGESTS, strict=True))
+            tests = [Pattern(ALL_BITS, self.sampled_word(digest)) for digest in digests]
         checked = [(n, self._hash(order.loop, n)) for n in numbers]
         for n, digest in checked:
             word = self.sampled_word(digest)
@@ -174,11 +185,19 @@ class DeviceSearch(HashSearch):
                 raise WrongResult(f"its {name} loop reported {n}, which hashlib does not confirm")
         return checked
 
+    def _is_for_hashlib(self, segment: Segment) -> bool:
+        few = min(HOST_COUNT_MAX, HOST_FACTOR * self._few)
+        return not self.puzzle.versions and self.puzzle.encoding.count_values(segment.key) <= few
+
+    def _rejects_early(self, patterns: Sequence[Pattern]) -> bool:
+        has_one_digest = self.puzzle.rule.digest is not None
+        return has_one_digest and not patterns and can_gain(self._chain.stages[-1].function)
+
     def _plant(self, order: Order, integers: range, planted: Sequence[int]) -> Order:
         """Let each test of a loop look for one of `planted`."""
         if order.loop.shape.rejects_early:
-            digest = self._hash(order.loop, planted[0])
-            return order._replace(integers=integers, tests=digest, planted=(planted[0],))
+            digests = b"".join(self._hash(order.loop, n) for n in planted[:DIGESTS])
+            return order._replace(integers=integers, tests=digests, planted=tuple(planted[:DIGESTS]))
         words = [self.sampled_word(self._hash(order.loop, n)) for n in planted]
         tests = [Pattern(PROOF_MASK, word & PROOF_MASK) for word in words]
         return order._replace(integers=integers, tests=tests, planted=tuple(planted))
@@ -202,6 +221,6 @@ class DeviceSearch(HashSearch):
             if len(self._loops) >= LAYOUTS_MAX:
                 self._loops.clear()
             self._loops[key] = list_loops(
-                self._make_layout(segment), self._chain, self._test, rejects_early, self._is_nvidia
+                self._make_layout(segment), self._chain, self._test, rejects_early, self._target
             )
         return self._loops[key]

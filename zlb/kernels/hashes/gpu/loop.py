@@ -1,43 +1,40 @@
 """Chooses the loop for a message layout, and computes the arguments of its kernel (`source.KERNEL`)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from itertools import groupby
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
 from msgspec.structs import replace
 
+from zlb.kernels.devices.interface import LaunchArguments, Program
 from zlb.kernels.hashes.codegen.digest_filter import DigestFilter, get_filter
 from zlb.kernels.hashes.codegen.message_rows import SHORT_ROWS, Layout, columns
 from zlb.kernels.hashes.codegen.numpy_tables import make_schedule_columns
+from zlb.kernels.hashes.gpu.source import DIGESTS, GROUP, TESTS, Shape, Source, write_source
 from zlb.kernels.hashes.puzzles.chain import Chain
 from zlb.kernels.hashes.puzzles.matching import NOWHERE, WordTest
 from zlb.kernels.hashes.searching.candidates_compiled import find_shift
 from zlb.kernels.interface import Pattern
-from zlb.kernels.opencl.source import GROUP, TESTS, Shape, Source, write_source
+from zlb.kernels.targets.target import Target
 
 SPAN_MAX = SHORT_ROWS[-1]
 """The most columns. Longer loops save little, and SHA-1's table of 256 bytes a column would leave the cache."""
 LINES_MIN = 16
 """A launch must have this many lines, because even the shortest one starts a work item for each place."""
-
-
-class LaunchArguments(NamedTuple):
-    """What differs between the launches of a loop."""
-
-    items: int
-    runs: int
-    """The sizes of dimensions 0 and 1. Additional work items return at once."""
-    scalars: list[int]
+ITEMS_MAX = 1 << 30
+WIDTH_MAX = 1 << 29
+"""A launch has up to a line's work items more at each end. With these limits, their numbers fit 31 bits."""
+TABLE_COUNT = 5
+COMMON_TYPES = "u8", "i4", "u4", "u8", "u4", "i4", "u4", "u4", "u4"
+"""Those of the arguments from `first_row` to `one`."""
 
 
 class DeviceLoop:
-    """A kernel with the tables for one layout. It counts integers from the layout's number 0."""
+    """A kernel with the tables for one layout; implements `Loop`. It counts integers from the layout's number 0."""
 
     def __init__(self, layout: Layout, chain: Chain, test: WordTest, shape: Shape) -> None:
         self.layout = layout
@@ -57,14 +54,19 @@ class DeviceLoop:
         return self.chain.stages, self.shape.rejects_early, self.shape.has_filter, self.blocks
 
     @property
-    def scalar_types(self) -> list[npt.DTypeLike]:
+    def count_max(self) -> int:
+        """The most integers of a launch."""
+        return ITEMS_MAX * self.shape.span
+
+    @cached_property
+    def program(self) -> Program:
         function = self.chain.stages[-1].function
-        common: list[npt.DTypeLike] = [np.uint64, *[np.int32, np.uint32] * 2, np.int32, np.uint32, np.uint32]
-        word_type = np.dtype(f"u{function.word_bytes}")
-        words = len(self.source.constants)
-        if self.shape.rejects_early:
-            return [*common, *[word_type] * (function.digest_words + words)]
-        return [*common, *[np.uint32] * 2 * TESTS, *[word_type] * words]
+        word_type = f"u{function.word_bytes}"
+        tests = (
+            [word_type] * DIGESTS * function.digest_words if self.shape.rejects_early else ["u4"] * 2 * TESTS
+        )
+        types = [*COMMON_TYPES, *tests, *[word_type] * len(self.source.constants)]
+        return Program(self.shape.function.name, self.source.text, TABLE_COUNT, tuple(map(np.dtype, types)))
 
     @cached_property
     def source(self) -> Source:
@@ -94,7 +96,7 @@ class DeviceLoop:
     def make_arguments(
         self, offsets: range, tests: Sequence[Pattern] | bytes, items_wanted: int
     ) -> LaunchArguments:
-        """Describe a launch. `tests` is the wanted digest if the loop rejects early, and otherwise patterns."""
+        """Describe a launch. `tests` are the joined digests if the loop rejects early, and otherwise patterns."""
         shape = self.shape
         first_row = offsets.start // (shape.span * shape.width)
         origin = first_row * shape.span * shape.width
@@ -105,6 +107,7 @@ class DeviceLoop:
         scalars += [
             len(self.layout.tail),
             self.chain.repeats,
+            1,
             *self._pack_tests(tests),
             *self.source.constants,
         ]
@@ -121,12 +124,12 @@ class DeviceLoop:
 
 
 def list_loops(
-    layout: Layout, chain: Chain, test: WordTest, rejects_early: bool, is_nvidia: bool
+    layout: Layout, chain: Chain, test: WordTest, rejects_early: bool, target: Target
 ) -> list[DeviceLoop]:
     """Return a loop for each word with digits, that of the least significant ones first."""
     return [
         DeviceLoop(layout, chain, test, shape)
-        for shape in _list_shapes(layout, chain, test, rejects_early, is_nvidia)
+        for shape in _list_shapes(layout, chain, test, rejects_early, target)
     ]
 
 
@@ -145,7 +148,7 @@ def choose_loop(loops: Sequence[DeviceLoop], launch_count: int) -> DeviceLoop:
 
 
 def _list_shapes(
-    layout: Layout, chain: Chain, test: WordTest, rejects_early: bool, is_nvidia: bool
+    layout: Layout, chain: Chain, test: WordTest, rejects_early: bool, target: Target
 ) -> Iterator[Shape]:
     function = layout.function
     last = chain.stages[-1].function
@@ -176,9 +179,9 @@ def _list_shapes(
             shift=find_shift(last, test),
             rejects_early=rejects_early,
             has_filter=bool(test.listed),
-            fuses_rotations=is_nvidia and all(stage.function.word_bits == 32 for stage in chain.stages),
+            target=target,
         )
-        if shape.width >= 2**32:
+        if shape.width > WIDTH_MAX:
             return
         if shape.span > 1:  # otherwise the word has only literal characters of a mask
             yield replace(shape, looked_up=_make_columns(layout, shape)[0])

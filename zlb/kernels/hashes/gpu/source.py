@@ -1,4 +1,4 @@
-"""Writes the OpenCL kernel that searches messages of one layout.
+"""Writes the kernel that searches messages of one layout, in OpenCL C. CUDA compiles the same text.
 
 The device produces all digits, so a launch needs only its range. A work item writes the digits of one message, and then
 iterates over the values of a few digits that share a word:
@@ -17,8 +17,6 @@ is given as a line and a place at each end, counted from `first_row`.
 Puzzles come from strangers. Their bytes reach the device as data, and only sizes and padding become source code.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from functools import lru_cache, partial
@@ -26,19 +24,22 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from zlb.kernels.devices.interface import RECORDS_MAX
 from zlb.kernels.hashes.codegen.chain_code import begin_stage
 from zlb.kernels.hashes.codegen.digest_filter import OPENCL_MACROS
 from zlb.kernels.hashes.codegen.early_reject import solve_backwards
 from zlb.kernels.hashes.codegen.partial_evaluation import Lanes, Word
 from zlb.kernels.hashes.functions.hash_function import HashFunction, State, compress, expand_block
+from zlb.kernels.hashes.gpu.emitter import TYPES, FusingEmitter, SourceEmitter
 from zlb.kernels.hashes.puzzles.chain import Stage
-from zlb.kernels.opencl.emitter import TYPES, FusingEmitter, SourceEmitter
+from zlb.kernels.targets.gpus import MULTIPLY_FUNCTIONS
+from zlb.kernels.targets.target import Target
 from zlb.kernels.validation import PATTERNS_MAX
 
-RECORDS_MAX = 4095
-"""Integers that one launch can report. It still counts the others, so the host knows that it must search again."""
 TESTS = 2 + PATTERNS_MAX
 """The patterns that a loop compares each digest with: the rule's, those of the samples, and the host's canary."""
+DIGESTS = 2
+"""What a loop that rejects early looks for instead: the rule's digest, and the host's canary."""
 SHORT_LOOP_STEPS = 400
 GROUP = 4
 """Shorter loops, which are those of MD5, hash this many columns at once: counting and branching would take 6 %."""
@@ -52,25 +53,26 @@ typedef {word} word;
 {macros}
 
 __kernel void search(
-    __global uint *restrict found,
+    __global ulong *restrict found,
     __global const word *restrict words,
     __global const uchar *restrict alphabet,
     __global const {column_type} *restrict columns,
     __global const word *restrict tail,
     __global const uint *restrict filter,
-    ulong first_row, int first_line, uint first_place, int end_line, uint end_place, int run,
-    uint tail_blocks, uint more_hashes,
+    ulong first_row, int first_line, uint first_place, ulong end_line, uint end_place, int run,
+    uint tail_blocks, uint more_hashes, uint one,
     {tests})
 {{
     uint row = (uint)get_global_id(0) / {width}u;
     uint place = (uint)get_global_id(0) % {width}u;
-    int line = row * {span}u;
+    ulong line = (ulong)row * {span}u;
     int first = (int)get_global_id(1) * run;
     int end = first + run < {span} ? first + run : {span};
-    int first_in_range = first_line - line + (place < first_place);
-    int end_of_range = end_line - line + (place < end_place);
-    if (first < first_in_range) first = first_in_range;
-    if (end > end_of_range) end = end_of_range;
+    ulong first_in_range = first_line + (place < first_place);
+    ulong end_of_range = end_line + (place < end_place);
+    if (line >= end_of_range) return;
+    if (line + first < first_in_range) first = first_in_range - line;
+    if (line + end > end_of_range) end = end_of_range - line;
     if (first >= end) return;
     ulong rest = (first_row + row) * {row_numbers}ul + place / {versions}u;
     {prologue}
@@ -98,8 +100,8 @@ for (int group = first; group < end; group += {group}) {{
 }}"""
 """Hashes several columns without a branch, and hashes them again one by one if any passes the test."""
 RECORD = """\
-uint slot = atomic_inc(found);
-if (slot < {records_max}u) found[1 + slot] = (uint)(line + column - first_line) * {width}u + place - first_place;"""
+uint slot = atomic_inc((__global uint *)found);
+if (slot < {records_max}u) found[1 + slot] = (line + column - first_line) * {width}u + place - first_place;"""
 
 
 class Shape(Struct, frozen=True):
@@ -129,11 +131,10 @@ class Shape(Struct, frozen=True):
     shift: int
     """The word of the digest that is tested, and the bit at which the tested 32 bits begin."""
     rejects_early: bool
-    """Whether the arguments are the words of the only digest that is a hit, instead of `TESTS` patterns."""
+    """Whether the arguments are the words of `DIGESTS` digests, instead of `TESTS` patterns."""
     has_filter: bool
     """Whether the loop also reports the words that pass `filter`; see `digest_filter`."""
-    fuses_rotations: bool
-    """See `FusingEmitter`."""
+    target: Target
 
     @property
     def span(self) -> int:
@@ -177,7 +178,9 @@ class _KernelWriter:
         self.shape = shape
         self.function = shape.function
         """The function of the stage that is being written."""
-        self.e = (FusingEmitter if shape.fuses_rotations else SourceEmitter)(shape.function)
+        functions = shape.function, *(stage.function for stage in shape.later_stages)
+        may_fuse = shape.target.fuses_rotations and all(function.word_bits == 32 for function in functions)
+        self.e = (FusingEmitter if may_fuse else SourceEmitter)(shape.function, shape.target)
         self.inputs: list[Word] = []
         """K_t + W_t of the last block, which `early_reject` may use."""
 
@@ -186,7 +189,8 @@ class _KernelWriter:
         e = self.e
         digest = self._hash_later_stages(self._hash_message())
         if shape.rejects_early:
-            tests = [f"{TYPES[e.bits]} wanted{at}" for at in range(self.function.digest_words)]
+            words = range(self.function.digest_words)
+            tests = [f"{TYPES[e.bits]} wanted{which}_{at}" for which in range(DIGESTS) for at in words]
             test = self._write_early_test(digest)
         else:
             tests = [f"uint mask{at}, uint value{at}" for at in range(TESTS)]
@@ -198,7 +202,9 @@ class _KernelWriter:
         word = TYPES[shape.function.word_bits]
         text = KERNEL.format(
             word=word,
-            macros=OPENCL_MACROS,
+            macros=f"{OPENCL_MACROS}\n{MULTIPLY_FUNCTIONS}"
+            if shape.target.has_multiply_pipe
+            else OPENCL_MACROS,
             column_type=f"{word}4" if shape.looked_up else word,
             tests=", ".join(tests),
             width=shape.width,
@@ -265,7 +271,9 @@ class _KernelWriter:
         e = self.e
         schedule = expand_block(e, self.function, block)
         for at, t in enumerate(self.shape.looked_up):
-            column = e.define_lanes(f"columns[column * {self.shape.column_quads} + {at // 4}].s{at % 4}")
+            column = e.define_lanes(
+                f"columns[column * {self.shape.column_quads} + {at // 4}].{'xyzw'[at % 4]}"
+            )
             schedule[t] = e.parity(schedule[t], column, 0)
         return schedule
 
@@ -320,15 +328,22 @@ class _KernelWriter:
         return " | ".join(conditions)
 
     def _write_early_test(self, digest: State) -> str:
-        """Return the cheapest condition that the wanted digest implies."""
+        """Return the cheapest condition that any of the wanted digests implies."""
         e = self.e
-        wanted: dict[Lanes, Word] = {
-            word: e.define_uniform(f"wanted{at}")
-            for at, word in enumerate(digest[: self.function.digest_words])
-        }
-        word, value = min(solve_backwards(e, wanted, set(self.inputs)).items(), key=e.count_steps)
-        e.write([word, value])
-        return f"{e.name(word)} == {e.name(value)}"
+        forward = list(e.steps.values())
+        solutions = []
+        for which in range(DIGESTS):
+            wanted: dict[Lanes, Word] = {
+                word: e.define_uniform(f"wanted{which}_{at}")
+                for at, word in enumerate(digest[: self.function.digest_words])
+            }
+            solutions.append(solve_backwards(e, wanted, set(self.inputs), forward))
+        word = min(
+            solutions[0], key=lambda word: e.count_steps([word, *(known[word] for known in solutions)])
+        )
+        values = [known[word] for known in solutions]
+        e.write([word, *values])
+        return " | ".join(f"({e.name(word)} == {e.name(value)})" for value in values)
 
     def _write_loop(self, digest: State, test: str, group: int) -> str:
         """Return the loop that records the integers which pass `test`. After an early test it finishes the hash."""
@@ -339,7 +354,10 @@ class _KernelWriter:
         e.body.append(f"if ({test}) {{")
         if shape.rejects_early:
             e.write([digest[shape.word]])
-            record = f"if ({e.name(digest[shape.word])} == wanted{shape.word}) {{\n{record}\n}}"
+            matches = (
+                f"{e.name(digest[shape.word])} == wanted{which}_{shape.word}" for which in range(DIGESTS)
+            )
+            record = f"if ({' || '.join(matches)}) {{\n{record}\n}}"
         body = "\n".join([*e.body, record, "}"])
         if group == 1:
             return LOOP.format(first="first", goes_on="column < end", body=body)
