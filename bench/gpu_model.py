@@ -1,13 +1,12 @@
-"""Instructions per hash and registers of the OpenCL loops on NVIDIA and AMD, beside hashcat's. No GPU is needed.
+"""Instructions per hash of the GPU loops on each pipe of an NVIDIA GPU, beside hashcat's. No GPU is needed.
 
-    .venv/bin/python bench/gpu_model.py                a minute
-    .venv/bin/python bench/gpu_model.py --only md5
+    .venv/bin/python bench/gpu_model.py --hashcat DIRECTORY     three minutes
+    .venv/bin/python bench/gpu_model.py --only md5 --capability 120
 
-It needs clang, and the packages nvidia-cuda-nvcc-cu12 and nvidia-cuda-nvdisasm from PyPI. hashcat's kernels (Debian:
-hashcat-data) are those of a mask attack on one digest with `-O`, with the vector width of its tuning database.
+It needs the extra `gpu`, and nvidia-cuda-nvdisasm from PyPI. NVRTC compiles both programs' kernels, as it does on a
+GPU. DIRECTORY is hashcat's source, of version 8. Its kernels are those of a mask attack with `-O`, with the vector
+widths of its tuning database. Only the loops are counted, without what a thread does before it enters one.
 """
-
-from __future__ import annotations
 
 import re
 from collections.abc import Iterator
@@ -17,114 +16,144 @@ from typing import NamedTuple
 import click
 from support import hashcat
 from support.common import print_table
-from support.gpu_compilers import AMD, NVIDIA, Compiled, compile_for
+from support.sass import Counts, count_loop
 
-from zlb.kernels.hashes import kernel as hash_kernels
-from zlb.kernels.hashes.functions.registry import HASHES, SHORT_BLAKE2B, name_constant
-from zlb.kernels.hashes.puzzles.chain import read_chain
-from zlb.kernels.interface import Pattern
+from zlb.kernels import load_kernel
+from zlb.kernels.devices.interface import KERNEL_NAME, Loop
+from zlb.kernels.devices.launches import LAUNCH_S
 from zlb.kernels.hashes.gpu.search import DeviceSearch
+from zlb.kernels.hashes.kernel import HashKernel
+from zlb.kernels.interface import Pattern
+from zlb.kernels.targets import ptx
+from zlb.kernels.targets.gpus import make_nvidia_target
 
-HASHCAT_KERNELS = Path("/usr/share/hashcat/OpenCL")
-HASHCAT_DIGESTS = {"md5": ((0, 3, 2, 1), 4), "sha1": ((3, 4, 2, 1), 5), "sha256": ((3, 7, 2, 6), 8)}
-"""The order in which hashcat compares the words of a digest, and their number."""
-HASHCAT_WIDTHS = {("md5", NVIDIA): 8}
-HASHCAT_PREAMBLE = """
-#include M2S(INCLUDE_PATH/inc_vendor.h)
-#undef DECLSPEC
-#define DECLSPEC static __attribute__((always_inline))
-"""
-"""Inlines all functions, as the vendors' compilers do. Unused ones would take a minute to compile."""
-LAUNCH = 600_000_000
-"""The integers of a launch at 20 G/s."""
-FIRST = 5 * 10**9
+SLOTS_PER_S = 16.7e12
+"""Those of one pipe of an H200. They decide the size of a launch, and so which digits a loop iterates over."""
+DECIMAL_FIRST = 10**14
 SAMPLES = (Pattern(0x0FFF_FFFF, 1),)
 HEADER = {"prefix": bytes(range(76)), "encoding": "u32le", "match": "bitcoin", "difficulty": 70}
+HASHCAT_WIDTHS = {0: 8, 1400: 4, 17400: 2, 17800: 2}
+KECCAK_ROUNDS = 24
+"""hashcat keeps most of them in an inner loop."""
+HASHCAT_MACROS = (
+    *("KERNEL_STATIC", "XM2S(x)=#x", "M2S(x)=XM2S(x)", "MAX_THREADS_PER_BLOCK=1024", "COMBS_MIDDLE=0"),
+    *("VENDOR_ID=32", "DEVICE_VENDOR_ID=32", "DEVICE_TYPE=4", "LOCAL_MEM_TYPE=1"),
+    *("ATTACK_EXEC=11", "ATTACK_KERN=3", "ATTACK_MODE=3"),
+    *(f"HAS_{name}=1" for name in ("ADD", "ADDC", "SUB", "SUBC", "BFE", "LOP3", "SHFW")),
+    "_unroll",  # so that the rounds of SHA-512 are no inner loop; this only saves instructions
+)
 
 
 class Case(NamedTuple):
+    """A search, and hashcat's attack if it has one."""
+
     name: str
     kernel: str
     params: dict[str, object]
-    patterns: tuple[Pattern, ...] = SAMPLES
-    has_rival: bool = False
+    patterns: tuple[Pattern, ...] = ()
+    first: int = 0
+    attack: hashcat.Attack | None = None
+
+
+class FixedPlanner(NamedTuple):
+    """Stands for a pipeline that has settled on a size, and has compiled every loop."""
+
+    size: int
+
+    def find_size(self, loop: Loop) -> int:
+        return self.size
+
+    def request(self, loop: Loop) -> bool:
+        return True
 
 
 def list_cases() -> Iterator[Case]:
-    for kernel in HASHCAT_DIGESTS:
-        digest = bytes(read_chain(kernel).digest_bits // 8)
-        params: dict[str, object] = {"encoding": hashcat.ENCODING, "digest": digest}
-        yield Case(f"{kernel}, one digest, {hashcat.ENCODING}", kernel, params, (), has_rival=True)
-        yield Case(f"{kernel}, one digest, decimal", kernel, {"digest": digest}, ())
-        yield Case(f"{kernel}, one digest, {hashcat.ENCODING}, samples", kernel, params)
-    yield Case("block header, samples", "sha256d", HEADER)
-    yield Case("block header, 4 versions, samples", "sha256d", HEADER | {"versions": 4})
-    for kernel in HASHES:
-        if kernel in SHORT_BLAKE2B:  # the same loop as blake2b
-            continue
-        yield Case(f"{kernel}, difficulty, decimal, samples", kernel, {"difficulty": 40})
+    for name, attack in hashcat.GPU_ATTACKS.items():
+        yield Case(name, attack.kernel, attack.params, attack=attack)
+    for name in ("md5", "sha1", "sha256"):
+        yield Case(f"{name}, with samples", name, hashcat.GPU_ATTACKS[name].params, SAMPLES)
+    for name in ("md5", "sha256", "hash160"):
+        yield Case(f"{name}, zero bits of a decimal", name, {"difficulty": 40}, SAMPLES, DECIMAL_FIRST)
+    yield Case("block header", "sha256d", HEADER, SAMPLES)
+    yield Case("block header, 4 versions", "sha256d", HEADER | {"versions": 4}, SAMPLES)
 
 
-def model_zlb(case: Case, target: str) -> Compiled:
-    """Compile the loop that a search would choose."""
-    search = DeviceSearch(
-        getattr(hash_kernels, name_constant(case.kernel)).puzzle(case.params), target == NVIDIA
-    )
-    first = FIRST if search.puzzle.capacity > FIRST + LAUNCH else 0
-    source = search.make_order(range(first, first + LAUNCH), case.patterns, lambda loop: LAUNCH).loop.source
-    return compile_for(target, source.text, "search", source.group)
+def count_zlb(case: Case, capability: int) -> Counts:
+    """Count the loop that a search would settle on. Its first loop gives the rate that sizes its launches."""
+    kernel = load_kernel(case.kernel)
+    assert isinstance(kernel, HashKernel)
+    target = make_nvidia_target(capability)
+    search = DeviceSearch(kernel.puzzle(case.params), target)
+    integers = range(case.first, search.puzzle.capacity)
+
+    def count(size: int) -> Counts:
+        source = search.make_order(integers, case.patterns, FixedPlanner(size)).loop.source
+        return count_loop(ptx.compile_image(source.text, target), KERNEL_NAME, source.group)
+
+    return count(int(LAUNCH_S * SLOTS_PER_S / count(1).busier))
 
 
-def model_hashcat(kernel: str, target: str) -> Compiled:
-    mode = hashcat.ATTACKS[kernel].mode
-    order, words = HASHCAT_DIGESTS[kernel]
-    width = HASHCAT_WIDTHS.get((kernel, target), 1)
-    macros = {
-        **{f"DGST_R{at}": word for at, word in enumerate(order)},
-        "DGST_ELEM": words,
-        "KERN_TYPE": mode,
-        "VECT_SIZE": width,
-        "DEVICE_TYPE": 4,
-        "LOCAL_MEM_TYPE": 1,
-        "ATTACK_EXEC": 11,
-        "ATTACK_KERN": 3,
-        "ATTACK_MODE": 3,
-        "KERNEL_STATIC": 1,
-        "INCLUDE_PATH": HASHCAT_KERNELS,
-        "XM2S(x)": "#x",
-        "M2S(x)": "XM2S(x)",
-    }
-    if target == NVIDIA:
-        macros |= {"VENDOR_ID": 32, "CUDA_ARCH": 806, "HAS_LOP3": 1, "HAS_PRMT": 1, "HAS_BFE": 1}
-    else:
-        macros |= {"VENDOR_ID": 1, "HAS_VADD3": 1}
-    name = f"m{mode:05}_s04"
-    source = (HASHCAT_KERNELS / f"m{mode:05}_a3-optimized.cl").read_text()
-    source = HASHCAT_PREAMBLE + re.sub(rf"KERNEL_FQ (?!void {name})", "static ", source)
-    return compile_for(target, source, name, width, [f"-D{macro}={value}" for macro, value in macros.items()])
+def count_hashcat(attack: hashcat.Attack, capability: int, directory: Path) -> Counts:
+    """The attack's module says which kernel it uses, and how that compares digests."""
+    module = (directory / f"src/modules/module_{attack.mode:05}.c").read_text()
+    settings = dict(re.findall(r"static const \w+ +(\w+) += (\w+);", module))
+    word_bytes, words = map(int, settings["DGST_SIZE"].split("_")[-2:])
+    number = int(settings["KERN_TYPE"])
+    width = HASHCAT_WIDTHS.get(attack.mode, 1)
+    macros = [
+        *HASHCAT_MACROS,
+        *(f"DGST_R{at}={settings[f'DGST_POS{at}']}" for at in range(4)),
+        *re.findall("-D (NO_FUNNELSHIFT)", module),
+        f"DGST_ELEM={words * word_bytes // 4}",
+        f"KERN_TYPE={number}",
+        f"VECT_SIZE={width}",
+        f"CUDA_ARCH={capability * 10}",
+        f"INCLUDE_PATH={directory.resolve() / 'OpenCL'}",
+    ]
+    name = f"m{number:05}_{'s' if attack.digest_count == 1 else 'm'}04"
+    source = (directory / f"OpenCL/m{number:05}_a3-optimized.cl").read_text()
+    source = re.sub(
+        rf"KERNEL_FQ KERNEL_FA (?!void {name})", "static __device__ ", source
+    )  # they take minutes
+    inner_passes = 1
+    if rounds := re.search(r"for \(int round = (\d); round < KECCAK_ROUNDS - 1", source):
+        inner_passes = KECCAK_ROUNDS - 1 - int(rounds[1])
+        source = re.sub("#pragma unroll.*", "#pragma unroll 1", source)
+    options = ["--std=c++14", "--minimal", *(f"-D{macro}" for macro in macros)]
+    return count_loop(ptx.run_nvrtc(source, f"sm_{capability}", options), name, width, inner_passes)
 
 
-def describe(compiled: Compiled) -> tuple[str, ...]:
-    return f"{compiled.instructions:,.0f}", str(compiled.registers), str(compiled.spilled_bytes)
+def describe(counts: Counts) -> list[str]:
+    return [f"{count:,.0f}" for count in (counts.integer, counts.multiply, counts.busier)]
 
 
-@click.command(help="Model the OpenCL loops for NVIDIA and AMD.")
-@click.option("--only", default="", help="Only the loops with this text in their names.")
-def main(only: str) -> None:
+@click.command(help="Count the instructions of the GPU loops by pipe.")
+@click.option("--only", default="", help="Only the loops whose whole names match this regular expression.")
+@click.option(
+    "--capability", default=90, show_default=True, help="The GPU's compute capability, as in sm_90."
+)
+@click.option(
+    "--hashcat", "directory", type=click.Path(exists=True, path_type=Path), help="hashcat's source."
+)
+def main(only: str, capability: int, directory: Path | None) -> None:
+    if capability not in ptx.list_capabilities():
+        raise click.UsageError(f"NVRTC knows only the capabilities {ptx.list_capabilities()}")
     rows = []
     for case in list_cases():
-        if only not in case.name:
+        if only and not re.fullmatch(only, case.name):
             continue
-        rows.append((case.name, *describe(model_zlb(case, NVIDIA)), *describe(model_zlb(case, AMD))))
-        if case.has_rival and HASHCAT_KERNELS.exists():
-            nvidia, amd = (describe(model_hashcat(case.kernel, target)) for target in (NVIDIA, AMD))
-            rows.append((f"{case.kernel}, hashcat", *nvidia, *amd))
-    columns = [
-        name for target in (NVIDIA, AMD) for name in (f"{target} instructions", "registers", "spilled")
-    ]
-    print_table(("loop", *columns), rows)
-    if not HASHCAT_KERNELS.exists():
-        print(f"\nhashcat is not compared, because {HASHCAT_KERNELS} does not exist.")
+        ours = count_zlb(case, capability)
+        rival = [""] * 4
+        if directory and case.attack:
+            theirs = count_hashcat(case.attack, capability, directory)
+            rival = [*describe(theirs), f"{theirs.busier / ours.busier:.2f}"]
+        rows.append(
+            (case.name, *describe(ours), str(ours.registers), "yes" if ours.has_spills else "no", *rival)
+        )
+    pipes = "integer", "multiply", "busier"
+    print_table(
+        ("loop", *pipes, "registers", "spills", *(f"hashcat: {pipe}" for pipe in pipes), "ratio"), rows
+    )
 
 
 if __name__ == "__main__":

@@ -7,8 +7,9 @@
 #   (cd ~/zlb-cluster && kubectl create secret generic zlb --from-file grid.json,curve.key,key.pem)
 #   kubectl create -f kubernetes.yaml                   # as often as there is work
 #
-# To lend GPUs, add nvidia.com/gpu to the limits. Since Kubernetes 1.28, running out of memory can end the whole pod
-# rather than one call, so declare what large calls need with memory= or --memory.
+# To lend GPUs, add nvidia.com/gpu to the limits; to hash on them, also set ZLB_HASH_ON=all. Since Kubernetes 1.28,
+# running out of memory can end the whole pod rather than one call, so declare what large calls need with
+# memory= or --memory.
 apiVersion: batch/v1
 kind: Job
 metadata:

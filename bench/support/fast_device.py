@@ -49,13 +49,14 @@ class TimedLaunch:
 
 
 def empty_the_loops() -> None:
-    from zlb.kernels.opencl import pipeline, source
+    from zlb.kernels.devices import launches
+    from zlb.kernels.hashes.gpu import source
 
     source.KERNEL = source.KERNEL.replace("{loop}", "")
-    launch_truly = pipeline.Pipeline._launch
+    launch_truly = launches.Pipeline._launch
     busy_until = 0.0
 
-    def launch(self: pipeline.Pipeline, order: Any, items: int) -> Any:
+    def launch(self: launches.Pipeline[Any], order: Any, items: int) -> Any:
         nonlocal busy_until
         integers = order.integers
         duration_s = len(integers) / RATE
@@ -67,7 +68,7 @@ def empty_the_loops() -> None:
         offsets = sorted(n - integers.start for n in matches)
         return TimedLaunch(launch_truly(self, order, items), duration_s, busy_until, offsets)
 
-    pipeline.Pipeline._launch = launch  # type: ignore[method-assign]
+    launches.Pipeline._launch = launch  # type: ignore[method-assign]
 
 
 if __name__ == "__main__":

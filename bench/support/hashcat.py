@@ -1,7 +1,7 @@
-"""Runs hashcat on the CPU as a rival for `kernel.py`: a mask attack on digests that no candidate has.
+"""Runs hashcat 8 as a rival: a mask attack on digests that no candidate has. It must be on `PATH`.
 
-It needs an OpenCL runtime for CPUs (Debian: `hashcat` and `pocl-opencl-icd`). The first run of each mode compiles for
-about half a minute; hashcat caches the result.
+On the CPU it needs an OpenCL runtime (Debian: `pocl-opencl-icd`). The first run of each mode compiles for about half a
+minute; hashcat caches the result.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import json
 import os
 import subprocess
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,10 +22,11 @@ from zlb.kernels.hashes.puzzles.chain import read_chain
 ENCODING, MASK = "[a-z]:7", "?l" * 7
 """The same candidates, as zlb and as hashcat write them."""
 OPTIONS = (
-    *("--attack-mode=3", "--optimized-kernel-enable", "--workload-profile=3", "--opencl-device-types=1", "--force"),
+    *("--attack-mode=3", "--optimized-kernel-enable", "--workload-profile=3",),
     *("--potfile-disable", "--restore-disable", "--logfile-disable"),
     *("--quiet", "--status", "--status-json", "--status-timer=1"),
 )  # fmt: skip
+ON_CPU = "--opencl-device-types=1", "--force"
 CPU_S = 3
 """The CPU time of a measurement. hashcat counts its progress in steps of up to 0.1 s."""
 
@@ -55,12 +57,20 @@ class Attack(NamedTuple):
             return params | {"digests": self.digests}
         return params | {"digest": self.digests[0]}
 
-    def make_command(self, scratch: Path) -> list[str]:
+    def make_command(self, scratch: Path, devices: Sequence[str] = ON_CPU) -> list[str]:
         """Write the digests into the directory `scratch`, and return hashcat's command."""
         file = scratch / "digests.txt"
         file.write_text("".join(f"{self.mark}{digest.hex()}\n" for digest in self.digests))
         session = f"--session=zlb{os.getpid()}"
-        return ["hashcat", f"--hash-type={self.mode}", session, *OPTIONS, str(file), self.mask or MASK]
+        return [
+            "hashcat",
+            f"--hash-type={self.mode}",
+            session,
+            *OPTIONS,
+            *devices,
+            str(file),
+            self.mask or MASK,
+        ]
 
 
 ATTACKS = {
@@ -76,6 +86,8 @@ ATTACKS = {
     "blake2b": Attack("blake2b", 600, mark="$BLAKE2$"),
     "sha256, twice": Attack("sha256d", 21400),
 }
+GPU_ATTACKS = {name: attack._replace(mask="?a" * 8) for name, attack in ATTACKS.items() if not attack.mask}
+"""A GPU finishes the shorter masks within a second."""
 
 
 def read_progress(line: str) -> int | None:

@@ -2,6 +2,8 @@
 #
 #   docker build --tag zlb --file examples/containers/Dockerfile .
 #
+# To hash on NVIDIA GPUs, run it with `--gpus all` and `zlb peer --hash-on all`. The host supplies the driver.
+#
 # Each stage copies named paths only, because a clone may contain private keys.
 ARG BASE=docker.io/library/python:3.14-slim-bookworm
 
@@ -17,7 +19,7 @@ RUN pip install --no-cache-dir --constraint constraints.txt setuptools \
 FROM $BASE
 COPY --from=wheel /dist /dist
 RUN pip install --no-cache-dir --only-binary :all: --constraint /dist/constraints.txt \
-    "$(echo /dist/zlb-*.whl)[files,gateway,web]"
+    "$(echo /dist/zlb-*.whl)[files,gateway,gpu,web]"
 
 # A new volume takes the owner of its mount point. The service `setup` of compose.yaml uses /members.
 RUN useradd --uid 1000 --home-dir /data --create-home zlb \

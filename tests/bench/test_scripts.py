@@ -49,6 +49,7 @@ PARTS = {
     "gateway_queue": ("--requests", "20", "--seconds", "0.01"),
     "gateway_mix": ("--only", "equal servers: leastconn with zlb", "--seconds", "0.2"),
     "gateway_policies": ("--gateways", "1", "--servers", "4", "--seconds", "0.2"),
+    "gpu": ("md5", "--seconds", "1"),
     "gpu_feed": ("host", "--seconds", "1"),
     "mining": ("--cores", "1", *NO_TIME),
     "lending": NO_TIME,
@@ -104,6 +105,8 @@ def test_benchmark_runs_and_leaves_the_results_alone(name, request, tmp_path, mo
         monkeypatch.setenv(variable, str(tmp_path / "user"))
     if name in ("sandbox", "lending"):
         request.getfixturevalue("working_sandbox")
+    if name == "gpu":
+        request.getfixturevalue("cuda")
     if name == "gateway_mix" and not (shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy")):
         pytest.skip("needs haproxy")
     if name == "files_sftp" and not (shutil.which("sshd") or shutil.which("/usr/sbin/sshd")):

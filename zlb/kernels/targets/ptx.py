@@ -12,7 +12,6 @@ from typing import Any
 
 from cuda.bindings import nvrtc
 
-from zlb.kernels.targets import compile_cache
 from zlb.kernels.targets.target import Target
 
 PREAMBLE = """\
@@ -61,6 +60,8 @@ def list_capabilities() -> list[int]:
 
 def load_image(name: str, text: str, target: Target) -> bytes:
     """Return what the driver loads for a program in OpenCL C, from its file or newly compiled. It is thread-safe."""
+    from zlb.kernels.targets import compile_cache  # it loads LLVM, which listing the devices does not need
+
     file = compile_cache.locate_file(name, target, f"{text}{target}{find_version()}", "cuda")
     return compile_cache.load_file(file, lambda: compile_image(text, target))
 

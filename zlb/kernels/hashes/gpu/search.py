@@ -85,7 +85,7 @@ class DeviceSearch(HashSearch):
         start = integers.start
         stop = min(integers.stop, start + self._slice)
         for segment in self._split_range(start, stop):
-            if not self._is_for_hashlib(segment):
+            if not self._is_short(segment):
                 break
             end = self._to_integer(segment, segment.end)
             start = self._search_by_hashlib(range(start, end), GO_ON, patterns, found)
@@ -99,7 +99,7 @@ class DeviceSearch(HashSearch):
         if self.puzzle.versions:  # all headers have one length
             return
         for segment in self._split_range(integers.start, min(integers.stop, self.puzzle.capacity)):
-            if not self._is_for_hashlib(segment):
+            if not self._is_short(segment):
                 yield self._get_loops(segment, self._rejects_early(patterns))[0]
 
     def make_order(self, integers: range, patterns: Sequence[Pattern], planner: Planner) -> Order:
@@ -185,7 +185,7 @@ class DeviceSearch(HashSearch):
                 raise WrongResult(f"its {name} loop reported {n}, which hashlib does not confirm")
         return checked
 
-    def _is_for_hashlib(self, segment: Segment) -> bool:
+    def _is_short(self, segment: Segment) -> bool:
         few = min(HOST_COUNT_MAX, HOST_FACTOR * self._few)
         return not self.puzzle.versions and self.puzzle.encoding.count_values(segment.key) <= few
 
