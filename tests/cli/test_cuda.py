@@ -83,6 +83,7 @@ def test_gpus_are_listed_with_their_uuids_and_chosen_by_name(stand_in):
         ({"fault": "crash", "good_launches": 6}, "ended by signal 6"),
         ({"fault": "lost records", "good_launches": 6}, "missed a planted digest. It is no longer used"),
         ({"fault": "false record"}, "It is no longer used"),
+        ({"errors": {"cuEventQuery": 702}}, "a launch failed with CUDA_ERROR_LAUNCH_TIMEOUT"),
         ({"errors": {"cuMemAlloc": 2}}, "cuMemAlloc failed with CUDA_ERROR_OUT_OF_MEMORY"),
         ({"errors": {"cuModuleLoadData": 221}}, "CUDA_ERROR_JIT_COMPILER_NOT_FOUND"),
         ({"errors": {"cuDevicePrimaryCtxRetain": 46}}, "CUDA_ERROR_DEVICE_UNAVAILABLE"),
@@ -113,6 +114,24 @@ def test_the_reason_for_an_unusable_gpu_is_given(stand_in, settings, why):
     stand_in.configure(**settings)
     with pytest.raises(ZlbError, match=why):
         choice.choose_devices(["gpu"])
+
+
+READ_ORDER = """
+import os
+from zlb.drivers.devices import child
+from zlb.kernels.devices import runtimes
+def fail(on_skipped):
+    raise child.DeviceError(str(os.environ.get("CUDA_DEVICE_ORDER")))
+runtimes.list_devices = fail
+child.main([])
+"""
+
+
+@pytest.mark.parametrize(
+    ("variables", "order"), [({}, "PCI_BUS_ID"), ({"CUDA_VISIBLE_DEVICES": "1"}, "None")]
+)
+def test_gpus_are_numbered_as_by_nvidia_smi_unless_the_user_has_numbered_them(variables, order):
+    assert order in subprocess.check_output([sys.executable, "-c", READ_ORDER], env=variables, text=True)
 
 
 WITH_OPENCL = """

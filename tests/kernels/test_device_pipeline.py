@@ -294,6 +294,12 @@ def test_only_the_number_of_work_items_limits_a_launch(monkeypatch, encoding, co
     assert order.make_arguments(1).items < 2**31
 
 
+def test_no_loop_has_more_work_items_than_31_bits_can_number(monkeypatch):
+    monkeypatch.setattr(search, "choose_loop", lambda loops, size: loops[-1])
+    order = make_search(difficulty=99, encoding="dec:17").make_order(range(7, 2**50), (), plan(2**50))
+    assert order.make_arguments(1).items < 2**31 and order.loop.shape.width == 10**5
+
+
 def test_a_puzzles_bytes_do_not_become_source_code():
     def write(text):
         prepared = make_search(difficulty=8, prefix=text, suffix=text, encoding=f"[{text.decode()}]:9")

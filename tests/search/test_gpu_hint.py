@@ -4,11 +4,14 @@ import threading
 
 import pytest
 
+import zlb
+from tests.support.waiting import wait_until
 from zlb.core.events import JobProgress
 from zlb.core.limits import SECOND
 from zlb.core.work import StopRule
 from zlb.drivers.system import gpus
 from zlb.membership.grid_target import GridTarget
+from zlb.search import gpu_hint
 from zlb.search.gpu_hint import GpuHint
 from zlb.search.request import SearchRequest
 
@@ -57,3 +60,15 @@ def test_a_long_search_names_the_option_once(watch, search):
 )
 def test_other_searches_say_nothing(watch, search):
     assert watch(**search) == []
+
+
+@pytest.mark.slow
+def test_a_program_is_told_of_its_option(monkeypatch, caplog):
+    monkeypatch.setattr(gpus, "find_gpus", lambda *_: gpus.Gpus(("0",)))
+    monkeypatch.setattr(gpu_hint, "RATE_KNOWN_NS", 0)
+    with zlb.Grid() as grid:
+        job = grid.search("md5", range(2**60), difficulty=99)
+        try:
+            wait_until(lambda: 'hash_on="all" would also use' in caplog.text)
+        finally:
+            job.cancel()

@@ -21,9 +21,9 @@ LEASE = LeaseGrant(0, 10**7, 1)
 COMMAND = Needs(gpus=WHOLE_DEVICE, devices=("0",))
 
 
-def make_bench(uses_cpu=True, kernel="k", probes=None):
+def make_bench(uses_cpu=True, kernel="k", probes=None, others=()):
     bench = Bench(slots=2)
-    devices = DeviceConfig(((GPU, "Fast"),), frozenset({kernel}), uses_cpu)
+    devices = DeviceConfig(((GPU, "Fast"), *others), frozenset({kernel}), uses_cpu)
     bench.capacity = Capacity(2, gpus=["0"])
     config = WorkerConfig(slots=2, subleases=False, devices=devices)
     bench.core = Worker(
@@ -166,6 +166,17 @@ def test_a_device_goes_on_while_others_have_another_gpu():
     assert bench.capacity.acquire("command", COMMAND)
     bench.do(bench.core.on_capacity(0))
     assert list_runs(bench) == [(GPU, 100_000)] * 2 and not bench.stopped
+
+
+def test_only_the_reserved_one_of_two_devices_stops():
+    probes = probe()._replace(gpus={GPU: ["1"], "cuda:0": ["0"]})
+    bench = make_bench(uses_cpu=False, probes=probes, others=[("cuda:0", "Fast")])
+    del bench.out[1]
+    bench.do(bench.core.on_done(0, 1, Measured(GPU_RATE)))
+    bench.lease(LEASE)
+    assert bench.capacity.acquire("command", COMMAND)
+    bench.do(bench.core.on_capacity(0))
+    assert [bench.out[run_id].device for run_id in bench.stopped] == ["cuda:0"] * 2
 
 
 def test_a_device_lets_go_of_a_reserved_gpu_once_its_runs_have_stopped():

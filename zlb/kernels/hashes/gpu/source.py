@@ -70,11 +70,11 @@ __kernel void search(
     int end = first + run < {span} ? first + run : {span};
     ulong first_in_range = first_line + (place < first_place);
     ulong end_of_range = end_line + (place < end_place);
-    if (line >= end_of_range) return;
     if (line + first < first_in_range) first = first_in_range - line;
     if (line + end > end_of_range) end = end_of_range - line;
     if (first >= end) return;
-    ulong rest = (first_row + row) * {row_numbers}ul + place / {versions}u;
+    uint place_digits = place / {versions}u;
+    ulong row_digits = first_row + row;
     {prologue}
     {loop}
 }}
@@ -209,7 +209,6 @@ class _KernelWriter:
             tests=", ".join(tests),
             width=shape.width,
             span=shape.span,
-            row_numbers=shape.span * shape.width // shape.versions,
             versions=shape.versions,
             prologue="\n    ".join(e.prologue),
             loop=loop,
@@ -233,14 +232,14 @@ class _KernelWriter:
         start = len(self.function.initial) * shape.versions if shape.has_midstate else 0
         terms = [[f"words[{start + at}]"] for at in range(len(shape.padding))]
         for digit, byte in enumerate(shape.digit_bytes):
+            if digit in shape.column_digits:
+                continue
             base = shape.bases[digit]
-            if digit not in shape.column_digits:
-                e.prologue.append(
-                    f"word digit{digit} = alphabet[{sum(shape.bases[:digit])} + rest % {base}u];"
-                )
-                from_low_end = size - 1 - byte % size if self.function.byteorder == "big" else byte % size
-                terms[byte // size].append(f"digit{digit} << {8 * from_low_end}")
-            e.prologue.append(f"rest /= {base}u;")
+            rest = "place_digits" if digit < shape.column_digits.start else "row_digits"
+            e.prologue.append(f"word digit{digit} = alphabet[{sum(shape.bases[:digit])} + {rest} % {base}u];")
+            e.prologue.append(f"{rest} /= {base}u;")
+            from_low_end = size - 1 - byte % size if self.function.byteorder == "big" else byte % size
+            terms[byte // size].append(f"digit{digit} << {8 * from_low_end}")
         return [
             e.define_uniform(" | ".join(parts)) if known is None else known
             for known, parts in zip(shape.padding, terms, strict=True)
