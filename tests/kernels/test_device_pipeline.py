@@ -66,7 +66,7 @@ class FakeDevice:
         self.now += 1e-6
         return self.now
 
-    process_time = perf_counter
+    thread_time = perf_counter
 
     def sleep(self, seconds):
         self.sleeps += 1

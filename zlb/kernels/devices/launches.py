@@ -70,7 +70,7 @@ class Run[O: Order](ABC):
         self.busy_s = 0.0
         """How long it has had the device, without the time to compile."""
         self.host_s = 0.0
-        """The CPU time of this process meanwhile."""
+        """The CPU time of the feeding thread meanwhile, without that of the compilers."""
         self.longest_s = 0.0
         """Its longest launch, as exactly as polling tells."""
         self.count_max = stop - start
@@ -139,8 +139,8 @@ class Pipeline[R: Run[Any]]:
         self._ahead_blocks = AHEAD_BLOCKS_PER_ITEM * device.items_wanted
         """Loops are compiled for so much work beyond what is launched."""
         self._collected_at = 0.0
-        self._host_s = time.process_time()
-        """The CPU time of this process at the last `_collect` or proof."""
+        self._host_s = time.thread_time()
+        """The CPU time of this thread at the last `_collect` or proof."""
 
     @property
     def is_busy(self) -> bool:
@@ -214,9 +214,8 @@ class Pipeline[R: Run[Any]]:
 
     def _prove(self, run: R, order: Order) -> None:
         for number, proof in enumerate(run.list_proofs(order)):
-            if (
-                number == 0
-            ):  # making a proof reports progress, and so would end the time allowed for compiling
+            # Making a proof reports progress, which would end the time that is allowed for compiling.
+            if number == 0:
                 self._on_compile()
             launch = self._launch(proof, PROOF_ITEMS)
             waited_from = time.perf_counter()
@@ -227,7 +226,7 @@ class Pipeline[R: Run[Any]]:
                 raise WrongResult("it reported far too many integers")
             run.check(proof, offsets)
         self._proven.add(order.loop)
-        self._host_s = time.process_time()
+        self._host_s = time.thread_time()
 
     def _collect(self, flight: _Flight) -> None:
         run = flight.run
@@ -236,9 +235,9 @@ class Pipeline[R: Run[Any]]:
         took_s = now - max(flight.started_at, self._collected_at)
         run.busy_s += took_s
         run.longest_s = max(run.longest_s, took_s)
-        run.host_s += time.process_time() - self._host_s
+        run.host_s += time.thread_time() - self._host_s
         self._collected_at = now
-        self._host_s = time.process_time()
+        self._host_s = time.thread_time()
         offsets = flight.launch.take_offsets()
         self._resize(order, flight.launch.duration_s or now - flight.started_at)
         if run.is_over or order.integers.start != run.done:  # it was behind a launch that did not fit

@@ -67,10 +67,11 @@ def load_image(name: str, text: str, target: Target) -> bytes:
 
 
 def compile_image(text: str, target: Target) -> bytes:
-    """Return a cubin, or PTX for a GPU that NVRTC does not know. The GPU must not be older than all that it knows."""
+    """Return a cubin, or PTX for a generation that NVRTC does not know. That must not be too old for it."""
     wanted = int(target.cpu.removeprefix("sm_"))
     known = max(capability for capability in list_capabilities() if capability <= wanted)
-    architecture = target.cpu if known == wanted else f"compute_{known}"
+    is_same_generation = known // 10 == wanted // 10  # then the cubin runs there too
+    architecture = f"sm_{known}" if is_same_generation else f"compute_{known}"
     return run_nvrtc(PREAMBLE + text, architecture, OPTIONS)
 
 
