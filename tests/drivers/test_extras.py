@@ -33,6 +33,14 @@ def test_install_command(marker, has_pip, command, tmp_path, monkeypatch):
         require_extra("gateway", "aiohttp")
 
 
+def test_the_command_has_only_the_packages_for_this_platform(monkeypatch):
+    declared = ["base", 'old; python_version > "3"', 'here>=1; os_name != "none" and extra == "gpu"']
+    declared += ['there; os_name == "none" and extra == "gpu"', 'other; extra == "web"']
+    monkeypatch.setattr("importlib.metadata.requires", lambda name: declared)
+    assert extras.describe_missing("gpu", "here").endswith(" 'here>=1'")
+    assert "old" not in extras.describe_missing("gpu", "here").rpartition("install")[2]
+
+
 @pytest.fixture
 def clone(monkeypatch, tmp_path):
     """A clone whose installer notes its extra, and fails for `broken`."""

@@ -6,7 +6,6 @@ unrelated package of that name.
 
 from __future__ import annotations
 
-import re
 import shutil
 import sys
 from importlib import import_module, invalidate_caches
@@ -61,12 +60,18 @@ def install_command(*arguments: str) -> str:
 
 
 def _list_requirements(extra: str) -> list[str]:
+    """Return those that apply to this platform, without their markers."""
     from importlib.metadata import PackageNotFoundError, requires  # slow to import
+
+    from packaging.requirements import Requirement
 
     try:
         declared = requires("zlb") or []
     except PackageNotFoundError:  # run from a source tree
         return []
-    # Other markers, such as the platform, stay for the installer to evaluate.
-    marker = re.compile(rf"""\s*(;|and)\s*extra == ["']{re.escape(extra)}["']$""")
-    return [marker.sub("", line) for line in declared if marker.search(line)]
+    wanted = []
+    for requirement in map(Requirement, declared):
+        marker = requirement.marker
+        if marker and marker.evaluate({"extra": extra}) and not marker.evaluate({"extra": ""}):
+            wanted.append(f"{requirement.name}{requirement.specifier}")
+    return wanted
