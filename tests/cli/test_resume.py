@@ -193,7 +193,7 @@ def test_rolled_versions_keep_their_range_of_nonces(interrupt):
     [
         (("--prefix", "a"), "", "", "different parameters"),
         (("-a", "md5"), "", "", "different kernel"),
-        (("-r", ":20000"), "", "", "different range"),
+        ((), '"range":"', '"range":"50000:60000 ', "different range"),
         (("--all",), "", "", "different stop rule"),
         ((), '"format":1', '"format":2', "a newer zlb"),
         ((), "zlb-checkpoint", "notes", "not a zlb checkpoint"),

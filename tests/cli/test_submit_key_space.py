@@ -74,7 +74,7 @@ def test_an_unused_custom_set_gets_a_warning(submit, caplog, mask, unused):
     assert ("warning" in said and f"so {unused} " in said) if unused else "?1 to ?4" not in said
 
 
-def test_a_checkpoint_of_the_former_default_range_is_continued_to_the_end_of_the_key_space(tmp_path):
+def test_a_checkpoint_is_continued_in_a_longer_range_and_refused_in_a_shorter_one(tmp_path):
     def open_checkpoint(stop):
         job = SearchJob("j-1", "md5", values.pack(PARAMS), ((0, stop),), StopRule.FIRST, 1)
         checkpoint = SearchCheckpoint(job, tmp_path / "checkpoint")
@@ -86,4 +86,4 @@ def test_a_checkpoint_of_the_former_default_range_is_continued_to_the_end_of_the
     old.save()
     assert open_checkpoint(SEVEN_LETTERS).remaining == ((2**32, SEVEN_LETTERS),)
     with pytest.raises(CheckpointError, match="different range"):
-        open_checkpoint(2**32 + 1)
+        open_checkpoint(2**32 - 1)
