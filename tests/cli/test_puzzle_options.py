@@ -11,6 +11,7 @@ from zlb.cli.options.digest_lists import read_digest_file
 from zlb.cli.options.typed_puzzle import TypedPuzzleType
 from zlb.core.text_input import InputError
 from zlb.kernels import load_kernel
+from zlb.kernels.hashes.puzzles.masks import decode_escapes, read_mask, spell_mask
 from zlb.search.puzzle_params import normalize_params
 
 
@@ -52,7 +53,10 @@ def test_python_takes_a_mask_and_counts_a_repeated_word_once(tmp_path):
         hits = grid.search("md5", mask="?u-?d?d", digests={A, bytes.fromhex(A), B})
         assert [(hit.n, hit.word) for hit in hits.result()] == [(15, "A-15"), (247, "C-47")]
         (padded,) = grid.search("md5", prefix=b"A-", encoding="dec:2", digests=[A])
-        assert str(padded) == str(zlb.Hit(15, bytes.fromhex(A)))
+        plain = zlb.Hit(15, bytes.fromhex(A))
+        assert (padded.word, str(padded), repr(padded)) == ("15", str(plain), repr(plain))
+        utf_16 = hashlib.md5("4071".encode("utf-16-le")).digest()
+        assert [hit.n for hit in grid.search("md5", mask=r"?d\x00" * 4, digest=utf_16)] == [4071]
         assert [hit.n for hit in grid.search("md5", words=words, digests=[A, B])] == [1, 4]
         assert [hit.n for hit in grid.search("md5", words=words, digests=[A, B], until="all")] == [1, 2, 4]
 
@@ -96,10 +100,7 @@ def test_the_order_of_a_list_does_not_change_the_job():
         ("-d 8 --prefix a --prefix=b", "--prefix is given 2 times"),
         ("-d8 --difficulty 9", "--difficulty is given 2 times"),
         ("-d 8 --suffix a\\n", "\\n is read as text"),
-        ("--like md5(md5(X))==00...", "hashes the raw bytes"),
-        ("--like md5(salt+X)==00...", 'read as the text "salt"'),
-        ("--like md5(X.hexdigest())==00...", "ignoring .hexdigest()"),
-        ("-a blake2b-64 --at-least ff", "add --match bitcoin"),
+        ("-d 1 --mask ?d\\0", "write a byte as \\xNN"),
         ("-d 1 --mask ?d{4}", "{4} has no special meaning"),
         ("-d 1 --mask a-f,?1?1", "a-f has no special meaning"),
     ],
@@ -144,12 +145,9 @@ def test_an_explicit_chain_needs_no_warning(capsys, text, options):
         (f"# PINs\r\n{A.upper()}\r\n\r\n 0x{B} # new".encode("utf-16"), ""),
         (f'["{A}", "{B}"]'.encode("utf-8-sig"), ""),
         (f"hash\n{A};\n{B};\n".encode(), "line 1: ignoring 'hash'"),
-        (f"{A}  a.txt\n{B}  b.txt\n".encode(), "line 1: ignoring the text beside"),
-        (f"ann:{A}\n7:bob:{B}\n".encode(), "line 1: ignoring the text beside"),
-        (f"123e4567-e89b-12d3-a456-426614174000,{A}\n{B},1767225600000000000".encode(), "the text beside"),
         (f"hex:{A} {B}".encode(), ""),
     ],
-    ids=["windows", "json", "heading", "md5sum", "names", "table", "one line"],
+    ids=["windows", "json", "heading", "one line"],
 )
 def test_a_list_opens_however_it_was_saved(tmp_path, capsys, content, warning):
     (tmp_path / "list").write_bytes(content)
@@ -195,3 +193,77 @@ def test_a_count_after_a_digest_gets_the_command_that_removes_it(tmp_path, line,
 def test_the_spellings_of_other_tools_get_their_remedy(submit, arguments, remedy):
     refused = submit(*arguments)
     assert refused.exit_code == 2 and remedy in refused.stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "first", "second"),
+    [
+        (f"--target 000{'f' * 61}", "--match leading", "--match bitcoin"),
+        ("-a blake2b-64 --at-least ff", "--match leading", "--match bitcoin"),
+        ("--like md5(md5(X))==00...", "md5(...).hexdigest()", "md5(...).digest()"),
+        ("--like ripemd160(md5(X))==00...", "md5(...).hexdigest()", "md5(...).digest()"),
+        ("--like md5(salt+X)==00...", '"salt"', "the value of that variable"),
+        ('--like md5("$salt".$x)==00...', "single quotes", "the value of its variable"),
+    ],
+)
+def test_an_ambiguous_puzzle_is_refused_with_both_spellings(submit, words, first, second):
+    answer = submit("--dry-run", *words.split())
+    assert answer.exit_code == 2 and first in answer.stderr and second in answer.stderr
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        f"-a sha256d --target 000{'f' * 61}",
+        "-a blake2b-64 --at-least ff --match leading",
+        "-a sha1 --at-least ff",
+        "--like md5('$salt'.$x)==00...",
+        "-d 1 --mask " + r"?d\x00" * 15,
+        "-d 1 --encoding mask:" + r"?d\x00" * 15,
+    ],
+)
+def test_a_puzzle_with_one_reading_is_accepted(submit, words):
+    answer = submit("--local", "1", "--dry-run", *words.split())
+    assert (answer.exit_code, answer.stderr) == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("content", "command"),
+    [
+        (f"hash,salt\n{A},x7Qp\n", "cut -d, -f1"),
+        (f"hash;salt\n{A};{B}\n", "cut -d';' -f1"),
+        (f"{A}  a.txt", "cut -d' ' -f1"),
+        (f"ann:{A}\n", "cut -d: -f2"),
+        (f"123e4567-e89b-12d3-a456-426614174000\t{A}\n", "cut -f2"),
+    ],
+)
+def test_a_further_column_is_refused(tmp_path, content, command):
+    (tmp_path / "list").write_text(content)
+    with pytest.raises(InputError, match=f"--suffix.*{command}$"):
+        read_digest_file(tmp_path / "list", 16)
+
+
+@pytest.mark.parametrize(
+    ("mask", "sets"),
+    [
+        (r"\x00\xFF,?1\x3f", [b"\0\xff", b"?"]),
+        (r"a\x2cb,??\x41?1", [b"?", b"A", b"a,b"]),
+        (r"ab,\x5cx00?1", [b"\\", b"x", b"0", b"0", b"ab"]),
+    ],
+)
+def test_a_mask_decodes_escapes(mask, sets):
+    in_job = normalize_params(load_kernel("md5"), {"mask": mask})["encoding"].removeprefix("mask:")
+    assert read_mask(in_job) == sets
+    assert spell_mask(in_job) == mask.lower()
+
+
+def test_a_stored_mask_keeps_its_backslash():
+    stored = r"?h\x00"
+    assert len(read_mask(stored)) == 5
+    assert read_mask(decode_escapes(spell_mask(stored))) == read_mask(stored)
+
+
+@pytest.mark.parametrize("goal", [{"digest": A.encode()}, {"digests": [A.encode()]}])
+def test_hex_digits_as_bytes_get_their_remedy(goal):
+    with pytest.raises(ValueError, match="fromhex"):
+        load_kernel("md5").validate(goal, [(0, 1)])

@@ -47,19 +47,16 @@ def refused(result: Result) -> str:
 )
 def test_a_target_as_getwork_has_it_is_recognised(submit: Call, grid: Any, target: str) -> None:
     meant = bytes.fromhex(target)[::-1].hex()
-    assert f"as in getwork: --target {meant}" in submit("--target", target).stderr
-    assert "meets this target" not in submit("--target", meant).stderr
-
-
-def test_the_byte_order_of_a_target_is_told_unless_it_is_given(submit: Call, grid: Any) -> None:
-    target = "0000" + 60 * "f"
-    assert "if they begin with them: --match leading" in submit("--target", target).stderr
-    assert "warning" not in submit("--target", target, "--match", "leading").stderr
+    assert f"as in getwork: --target {meant}" in submit("-mbitcoin", "--target", target).stderr
+    assert "meets this target" not in submit("-mbitcoin", "--target", meant).stderr
 
 
 def test_a_target_that_makes_no_sense_either_way_is_warned_of(submit: Call, grid: Any) -> None:
-    assert "warning: nearly every digest meets this target\n" in submit("--target", "ff" * 32).stderr
-    assert "warning: no digest meets this target\n" in submit("--target", "00" * 32).stderr
+    assert (
+        "warning: nearly every digest meets this target\n"
+        in submit("-mbitcoin", "--target", "ff" * 32).stderr
+    )
+    assert "warning: no digest meets this target\n" in submit("-mbitcoin", "--target", "00" * 32).stderr
 
 
 def test_a_plain_search(submit: Call, grid: Any, tmp_path: Path) -> None:
@@ -132,7 +129,11 @@ def test_one_stop_rule_only(submit: Call, grid: Any, arguments: str) -> None:
         ("-d 9 -m leading", "sha256", {"difficulty": 9, "match": "leading"}),
         ("-d 9 -a sha256d -e u64be", "sha256d", {"difficulty": 9, "encoding": "u64be"}),
         ("-d 9 --prefix a€ --suffix hex:00ff", "sha256", {"prefix": "a€".encode(), "suffix": b"\0\xff"}),
-        (f"--target {TARGET_1}", "sha256", {"target": bytes.fromhex(TARGET_1), "match": "bitcoin"}),
+        (
+            f"--target {TARGET_1} -a sha256d",
+            "sha256d",
+            {"target": bytes.fromhex(TARGET_1), "match": "bitcoin"},
+        ),
         (f"--target 0x{TARGET_1} -m leading", "sha256", {"match": "leading"}),
         ("--nbits 1d00ffff", "sha256", {"target": bytes.fromhex(TARGET_1), "match": "bitcoin"}),
         ("--nbits 0x1D00FFFF", "sha256", {"target": bytes.fromhex(TARGET_1)}),
@@ -145,7 +146,7 @@ def test_one_stop_rule_only(submit: Call, grid: Any, arguments: str) -> None:
         ("--at-least fff -a sha1", "sha1", {"at_least": b"\xff\xf0" + bytes(18)}),
         ("-d 9 -e [a-z]:4 --prefix text:0xdead", "sha256", {"encoding": "[a-z]:4", "prefix": b"0xdead"}),
         (
-            f"--target {TARGET_1[:40]} -a sha1",
+            f"--target {TARGET_1[:40]} -a sha1 -m bitcoin",
             "sha1",
             {"target": bytes.fromhex(TARGET_1[:40]), "match": "bitcoin"},
         ),
@@ -276,7 +277,7 @@ def test_a_digest_belongs_to_one_integer(submit: Call, grid: Any) -> None:
         ("--digest e7b", "to match a prefix, write e7b..."),
         ("--digest e7b0", "to match a prefix, write e7b0..."),
         ("--digest e7b0...ff...", "a digest must be hex digits"),
-        ("--at-least ff -m leading", "--match and --at-least cannot be combined"),
+        ("--at-least ff -m trailing", "--match trailing and --at-least cannot be combined"),
         ("-d 9 -e dec:3 -r :1001", "between 0 and 1000"),
         ("-d 9 --prefix @/no/such/file", "file '/no/such/file': No such file or directory"),
         ("-d 9 --prefix @/dev/zero", "file '/dev/zero': longer than"),

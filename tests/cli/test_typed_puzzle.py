@@ -37,8 +37,8 @@ def read(text: str) -> dict[str, object]:
             {"algo": "sha1", "encoding": "dec", "prefix": b"ab)", "suffix": b"c", "digest": "...fffff"},
         ),
         (
-            "sha256(ab + ???).binary.endswith('001')",
-            {"algo": "sha256", "encoding": "dec", "prefix": b"ab", "digest": "bits:...001"},
+            "sha256(aB + ???).binary.endswith('001')",
+            {"algo": "sha256", "encoding": "dec", "prefix": b"aB", "digest": "bits:...001"},
         ),
         ("md5(? + X) = 7...", {"algo": "md5", "encoding": "dec", "prefix": b"?", "digest": "7..."}),
         ("sha256(str(X)) = 7...", {"algo": "sha256", "encoding": "dec", "digest": "7..."}),
@@ -53,7 +53,7 @@ def read(text: str) -> dict[str, object]:
         ("SHA-512(X)[:2] = 00", {"algo": "sha512", "encoding": "dec", "digest": "00..."}),
         ("sha3-256(X) ends with beef", {"algo": "sha3_256", "encoding": "dec", "digest": "...beef"}),
         (
-            "sha256(sha256(sha256(X))) begins with 0xe7b",
+            "sha256(sha256(sha256(X).digest()).digest()) begins with 0xe7b",
             {"algo": "sha256", "times": 3, "encoding": "dec", "digest": "e7b..."},
         ),
         ("ripemd160(sha256(X)) = 0…", {"algo": "hash160", "encoding": "dec", "digest": "0..."}),
@@ -71,6 +71,7 @@ def test_puzzles_become_options(puzzle: str, options: dict[str, object]) -> None
         ("crc32(X) = 00...", "unknown hash 'crc32'; choose from sha256, sha1, "),
         ("md5(hex(X)) = 00...", "hex() can only be applied to another hash"),
         ("sha256(YNT7) = 00...", "there is no unknown: call it X"),
+        ("md5(X.hexdigest()) = 00...", ".hexdigest() can only follow a hash"),
         ("sha256(X + X) = 00...", "there are two unknowns"),
         ("sha256(X) < 5", "cannot parse '< 5'"),
         ("sha256(X * 2) = 00...", "cannot parse '* 2) = 00...'"),
@@ -149,6 +150,6 @@ def test_a_php_variable_never_replaces_the_unknown(message, unknown):
 
 
 @pytest.mark.parametrize("puzzle", ['md5("$salt" . X) = ab...', 'substr(md5("$salt" + ???), 0, 2) == "ab"'])
-def test_a_variable_in_a_php_string_gets_a_warning(puzzle, capsys):
-    assert read(puzzle)["prefix"] == b"$salt"
-    assert "without variables" in capsys.readouterr().err
+def test_a_variable_in_a_php_string_is_refused(puzzle):
+    with pytest.raises(click.BadParameter, match="single quotes"):
+        read(puzzle)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 from zlb.kernels import Kernel, KernelError
 from zlb.kernels.hashes.kernel import HashKernel
-from zlb.kernels.hashes.puzzles.masks import MASK_MARK
+from zlb.kernels.hashes.puzzles.masks import MASK_MARK, decode_escapes
 
 
 def normalize_params(kernel: Kernel, given: Mapping[str, object]) -> dict[str, object]:
@@ -21,6 +21,9 @@ def normalize_params(kernel: Kernel, given: Mapping[str, object]) -> dict[str, o
         if "encoding" in params:
             raise KernelError("a mask and an encoding cannot be combined")
         params["encoding"] = MASK_MARK + mask
+    encoding = params.get("encoding")
+    if isinstance(encoding, str) and encoding.startswith(MASK_MARK):
+        params["encoding"] = decode_escapes(encoding)
     for key in ("prefix", "suffix"):
         if isinstance(text := params.get(key), str):
             params[key] = text.encode()

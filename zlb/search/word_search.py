@@ -63,6 +63,16 @@ class WordHit(Hit):
         return self.word
 
 
+class EncodedHit(WordHit):
+    """A hit of a padded encoding. It has its text too, but prints as a plain `Hit`, on which programs rely."""
+
+    def __repr__(self) -> str:
+        return repr(Hit(*self))
+
+    def __str__(self) -> str:
+        return str(Hit(*self))
+
+
 class WordSearch:
     """A search that has begun: call it to see it to its end, once. `words` has those found, by their line."""
 

@@ -151,10 +151,11 @@ def read_tasks(file: IO[bytes]) -> Iterator[Task]:
 def _decode_byte_params(kernel: Kernel, params: Mapping[str, object]) -> Mapping[str, object]:
     """JSON has no bytes, so hash kernels take these parameters as strings, written like the options of `zlb submit`."""
     texts = {key: text for key in BYTE_PARAMS if isinstance(text := params.get(key), str)}
-    if not texts:
+    if not texts and "encoding" not in params:
         return params
     from zlb.cli.options.puzzle_types import HexType, parse_json_bytes
     from zlb.kernels.hashes.kernel import HashKernel
+    from zlb.search.puzzle_params import normalize_params
 
     if not isinstance(kernel, HashKernel):
         return params
@@ -164,7 +165,7 @@ def _decode_byte_params(kernel: Kernel, params: Mapping[str, object]) -> Mapping
             decoded[key] = parse_json_bytes(text) if key in ("prefix", "suffix") else HexType().parse(text)
         except ValueError as error:
             raise ValueError(f"{key}: {error}") from None
-    return decoded
+    return normalize_params(kernel, decoded)
 
 
 def _read_task(name: str, given: object) -> Task:

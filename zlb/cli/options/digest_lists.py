@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from pathlib import Path
 from typing import IO
 
@@ -12,7 +13,7 @@ from zlb.drivers.input_files import name_input, read_chunks
 from zlb.kernels.hashes.puzzles.matching import DIGESTS_MAX
 
 FILE_BYTES_MAX = 16 << 20
-"""Room for the longest list, with duplicates, comments and further columns."""
+"""Room for the longest list, with duplicates and comments."""
 
 _FIELD = re.compile(r"""[^\s,;|"'“”‘’`\[\]]+""")
 _COMMENT = re.compile(r"(^|\s)#.*")
@@ -36,27 +37,28 @@ def suggest_hash(digest: bytes) -> str:
 def read_digest_file(file: Path | IO[bytes], length: int) -> set[bytes]:
     """Return the digests, each of `length` bytes. Raise `InputError` for a line that has none, or a damaged one.
 
-    A heading, further columns and the name in `name:digest` are skipped, with a warning, because each could be a salt.
+    A heading is skipped. A further column is refused, because it could be a salt, even if it looks like a digest. So
+    several digests can share a line only if the file has no other.
     """
     source = name_input(file)
     digests: set[bytes] = set()
-    has_warned_of_columns = False
     long_run = re.compile(f"[0-9a-fA-F]{{{min(_COLUMN_DIGITS_MAX + 1, 2 * length)}}}")
-    for number, line in enumerate(decode_lines(read_chunks(file, FILE_BYTES_MAX), source), 1):
-        fields = _FIELD.findall(_COMMENT.sub("", line))
-        fields = [part for field in fields for part in _split_name(field, long_run)]
+    lines = enumerate(decode_lines(read_chunks(file, FILE_BYTES_MAX), source), 1)
+    rows = [(number, line) for number, line in lines if _list_fields(line)]
+    for number, line in rows:
+        fields = _list_fields(line)
         meant = list(filter(long_run.search, fields)) or list(filter(_MEANT_AS_DIGEST.search, fields))
-        if fields and not meant:
+        if not meant:
             if digests:
                 raise InputError(source, f"{line[:40]!a} is not a digest", number)
             warn(f"{source}: line {number}: ignoring {line[:40]!a}, which is not a digest")
-        elif len(meant) < len(fields) and not has_warned_of_columns:
-            warn(f"{source}: line {number}: ignoring the text beside the digest, here and in later lines")
-            has_warned_of_columns = True
+            continue
         try:
-            digests.update(_read_field(field, length) for field in meant)
+            digests.update(_read_field(field, length, long_run) for field in meant)
         except ValueError as error:
             raise InputError(source, str(error), number) from None
+        if len(fields) > 1 and (len(meant) < len(fields) or len(rows) > 1):
+            raise InputError(source, _explain_column(line, meant[0]), number)
         if len(digests) > DIGESTS_MAX:
             raise InputError(
                 source, f"more than the limit of {DIGESTS_MAX:,} digests: split the list", number
@@ -66,22 +68,26 @@ def read_digest_file(file: Path | IO[bytes], length: int) -> set[bytes]:
     return digests
 
 
-def _split_name(field: str, long_run: re.Pattern[str]) -> list[str]:
-    """Split `name:digest`. `digest:salt` stays whole and is refused, even if its salt looks like a digest."""
-    name, _, last = field.rpartition(":")
-    if name in ("", "hex") or long_run.search(name) or not long_run.search(last):
-        return [field]
-    return [name, last]
+def _list_fields(line: str) -> list[str]:
+    return _FIELD.findall(_COMMENT.sub("", line))
 
 
-def _read_field(field: str, length: int) -> bytes:
+def _explain_column(line: str, digest: str) -> str:
+    """Return the error for a line that has more than this digest."""
+    separator = next((sign for sign in "\t;,|:" if sign in line), " ")
+    column = line[: line.index(digest)].count(separator) + 1
+    delimiter = "" if separator == "\t" else f" -d{shlex.quote(separator)}"
+    return (
+        "a further column is ambiguous. If it is a salt, search the digests of each salt with that --prefix or "
+        f"--suffix. If not, give one digest in each line, as by cut{delimiter} -f{column}"
+    )
+
+
+def _read_field(field: str, length: int, long_run: re.Pattern[str]) -> bytes:
     if ":" in field.removeprefix("hex:"):
-        parts = enumerate(field.split(":"), 1)
-        column = next((number for number, part in parts if _MEANT_AS_DIGEST.search(part)), 1)
-        raise ValueError(
-            "a salt for each digest is not supported; a common salt is a --prefix or --suffix. Remove that "
-            f"salt, or whatever else is beside the digests, from the file with cut -d: -f{column}"
-        )
+        parts = field.split(":")
+        meant = next(filter(long_run.search, parts), parts[0])
+        raise ValueError(_explain_column(field, meant))
     digest = HexType().parse(field)
     if len(digest) != length:
         raise ValueError(f"expected {2 * length} hex digits, not {2 * len(digest)}{suggest_hash(digest)}")

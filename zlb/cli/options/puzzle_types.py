@@ -18,7 +18,7 @@ from zlb.drivers.input_files import read_chunks
 from zlb.kernels.hashes.bitcoin import VERSIONS_MAX
 from zlb.kernels.hashes.puzzles.chain import read_steps
 from zlb.kernels.hashes.puzzles.encoding import ENCODINGS, read_encoding
-from zlb.kernels.hashes.puzzles.masks import MASK_MARK
+from zlb.kernels.hashes.puzzles.masks import MASK_MARK, decode_escapes
 
 _HEX = re.compile(r"[0-9a-fA-F]*")
 _AMBIGUOUS_HEX = re.compile(r"0[xX]([0-9a-fA-F]{2})*")
@@ -144,6 +144,8 @@ class EncodingType(TextType[str]):
     name = "name"
 
     def parse(self, text: str) -> str:
+        if text.startswith(MASK_MARK):
+            text = decode_escapes(text)
         return read_encoding(text).name
 
     def shell_complete(
@@ -159,7 +161,7 @@ class MaskType(TextType[str]):
     name = "mask"
 
     def parse(self, text: str) -> str:
-        read_encoding(MASK_MARK + text)
+        read_encoding(MASK_MARK + decode_escapes(text))
         return text
 
 

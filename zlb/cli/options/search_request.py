@@ -177,16 +177,7 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
         request = request._replace(code=digest_kernel(kernel, flags.if_changed))
     warnings = ["ranges overlap: integers in both are searched once"] if overlapped else []
     if flags.target is not None and isinstance(kernel, HashKernel):
-        doubts = _doubt_target(kernel, params, flags.target)
-        if not doubts and flags.match is None and flags.header is None and name != "sha256d":
-            doubts = [
-                "a target means hashes that end in zeros, as in Bitcoin; if they begin with them: --match leading"
-            ]
-        warnings += doubts
-    if name == "blake2b-64" and flags.at_least is not None and flags.match is None:
-        warnings.append(
-            "--at-least reads the digest as big-endian; for Nano's proof of work add --match bitcoin"
-        )
+        warnings += _doubt_target(kernel, params, flags.target)
     return request, "; ".join(warnings)
 
 
@@ -260,7 +251,10 @@ def choose_kernel(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
     length = chain.digest_bits // 8
     if flags.at_least is not None:
         params["at_least"] = flags.at_least.ljust(length, b"\0")
+        if params.get("match") == "leading":  # the kernel's default, for which it has no name
+            del params["match"]
     _require_lengths(flags, chain.stages[-1].name if flags.then else name, length)
+    _require_byte_order(flags, name)
     try:
         return kernel, name, normalize_params(kernel, params)
     except KernelError as error:
@@ -360,8 +354,8 @@ def _read_goal(flags: SubmitFlags, kernel: str) -> dict[str, object]:
     names = [key for key in _GOALS if getattr(flags, key) is not None]
     if len(names) > 1 and names != ["digest", "digests"]:
         raise click.UsageError(f"{_join_options(names)} cannot be combined")
-    if flags.at_least is not None and flags.match not in (None, "bitcoin"):
-        raise click.UsageError("--match and --at-least cannot be combined, except --match bitcoin")
+    if flags.at_least is not None and flags.match == "trailing":
+        raise click.UsageError("--match trailing and --at-least cannot be combined")
     if flags.digest or flags.digests:
         if flags.match is not None:
             raise click.UsageError(f"--match and --{names[0]} cannot be combined")
@@ -410,6 +404,22 @@ def _require_lengths(flags: SubmitFlags, last_hash: str, length: int) -> None:
         raise click.UsageError(
             f"--nbits needs a kernel with digests of {_NBITS_TARGET_BYTES} bytes, like sha256"
         )
+
+
+def _require_byte_order(flags: SubmitFlags, kernel: str) -> None:
+    """Refuse a bound for which both byte orders are in use. Bitcoin's own hash and Nano's are read backwards."""
+    if flags.match is not None:
+        return
+    if flags.target is not None and kernel != _HEADER_IMPLIES["algo"]:
+        option, backwards = "--target", "Bitcoin"
+    elif flags.at_least is not None and kernel == "blake2b-64":
+        option, backwards = "--at-least", "Nano"
+    else:
+        return
+    raise click.UsageError(
+        f"{option} is ambiguous: add --match leading to compare the digest as it is printed, "
+        f"or --match bitcoin to read it backwards, as {backwards} does"
+    )
 
 
 def _join_options(names: list[str]) -> str:

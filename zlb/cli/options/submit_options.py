@@ -104,7 +104,7 @@ class SubmitFlags(shared.Flags):
     )
     target: bytes | None = flag(
         type=puzzle_types.HexType(),
-        help="Largest digest that is a hit, in hex at full length. Implies --match bitcoin.",
+        help="Largest digest that is a hit, in hex at full length. Needs --match, except with sha256d.",
     )
     nbits: bytes | None = flag(
         type=puzzle_types.HexType(4),

@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from zlb.cli.options.puzzle_types import DigestType, warn
+from zlb.cli.options.puzzle_types import DigestType
 from zlb.cli.options.types import TextType
 from zlb.kernels.hashes.functions.registry import CHAINS, HASHES, find_hash
 from zlb.kernels.hashes.puzzles.chain import HEX, read_steps
@@ -51,21 +51,15 @@ class TypedPuzzleType(TextType[Mapping[str, object]]):
     def parse(self, text: str) -> Mapping[str, object]:
         """The values of other options, by name."""
         try:
-            reader = _PuzzleReader(text)
-            options = reader.read()
+            return _PuzzleReader(text).read()
         except ValueError as error:
             raise ValueError(f"{error}; a puzzle looks like {EXAMPLE}") from None
-        for doubt in dict.fromkeys(reader.doubts):
-            warn(doubt)
-        return options
 
 
 class _PuzzleReader:
     """Reads one puzzle from left to right. Raises `ValueError` with a line that says what is not understood."""
 
     def __init__(self, text: str) -> None:
-        self.doubts: list[str] = []
-        """Readings that the user may not have meant."""
         text = _FORMATTED.sub(r"\1\2\1 + \3 + \1\4\1", text.replace("hashlib.", ""))
         self._text, self._tokens, at = text, list[PuzzleToken](), 0
         while text[at:].strip():
@@ -124,10 +118,10 @@ class _PuzzleReader:
                     raise ValueError("to match part of a digest, use .hexdigest() and hexadecimal digits")
             elif ".hexdigest" in codings or ".hex" in codings:
                 steps.append(HEX)
-            elif ".digest" not in codings and HEX not in (name, names[-1]) and names[-1] != "ripemd160":
-                self.doubts.append(
-                    f"{names[-1]}({name}(...)) hashes the raw bytes of the inner digest. For its hex text, as in PHP "
-                    f"and hashcat, write {name}(...).hexdigest(); to confirm the bytes, {name}(...).digest()"
+            elif ".digest" not in codings and not _has_one_reading(name, names[-1]):
+                raise ValueError(
+                    f"{names[-1]}({name}(...)) is ambiguous: write {name}(...).hexdigest() to hash the hex text, "
+                    f"as PHP and hashcat do, or {name}(...).digest() to hash the bytes"
                 )
         return steps
 
@@ -185,9 +179,16 @@ class _PuzzleReader:
 
     def _read_literal(self, token: PuzzleToken) -> str:
         if token.kind == "word" and _VARIABLE.fullmatch(token.value):
-            self.doubts.append(f'{token.value} is read as the text "{token.value}", not as a variable')
-        elif self._is_php and "$" in token.value:
-            self.doubts.append(f"{token.value!a} is read as text, without variables")
+            raise ValueError(
+                f'{token.value} is ambiguous: write "{token.value}" for this text, '
+                "or the value of that variable in quotes"
+            )
+        is_interpolated = self._is_php and self._text[token.at :].lstrip().startswith('"')
+        if is_interpolated and "$" in token.value:
+            raise ValueError(
+                f'"{token.value[:20]}" is ambiguous: put it in single quotes for this text, '
+                "or write the value of its variable"
+            )
         return token.value
 
     def _skip_encode(self) -> None:
@@ -196,7 +197,7 @@ class _PuzzleReader:
             if coding == ".hex":
                 raise ValueError(".hex() can only follow a hash; for a hexadecimal X, add --encoding hex")
             if coding != ".encode":
-                self.doubts.append(f"ignoring {coding}(), which follows no hash")
+                raise ValueError(f"{coding}() can only follow a hash")
 
     def _read_goal(self) -> str:
         """What the digest is, as `--digest` has it."""
@@ -273,6 +274,11 @@ class _PuzzleReader:
         at = (token or self._tokens[0]).at
         rest = self._text[at:].strip()
         raise ValueError(f"cannot parse {rest[:20]!a}" if rest else "the puzzle is incomplete")
+
+
+def _has_one_reading(inner: str, outer: str) -> bool:
+    """Return whether it is clear what the outer step takes: `hex` says so, and hash160 is defined on bytes."""
+    return HEX in (inner, outer) or [inner, outer] == list(CHAINS["hash160"])
 
 
 def _find_step(given: str) -> str:

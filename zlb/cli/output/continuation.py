@@ -25,7 +25,7 @@ from zlb.core.held_searches import is_held
 from zlb.core.limits import PRIORITY_DEFAULT
 from zlb.core.work import UNKNOWN_WORK, StopRule, is_named_task
 from zlb.drivers.system.shell import is_portable, with_variables
-from zlb.kernels.hashes.puzzles.masks import MASK_MARK
+from zlb.kernels.hashes.puzzles.masks import MASK_MARK, spell_mask
 from zlb.protocols.tracker.commands import DEADLINE_PASSED, OVERFLOWS, Status
 from zlb.protocols.tracker.job_state import State
 from zlb.protocols.tracker.queries import LOOSE_MAX, JobLine
@@ -157,7 +157,9 @@ def _spell_hash(params: dict[str, object]) -> list[str]:
             case "digests", list(digests):
                 words += [word for digest in digests for word in ("--digest", digest.hex())]
             case "encoding", str(text) if text.startswith(MASK_MARK):
-                words += ["--mask", text.removeprefix(MASK_MARK)]
+                words += ["--mask", spell_mask(text.removeprefix(MASK_MARK))]
+            case "at_least", bytes(bound) if "match" not in params:
+                words += [flag, bound.hex(), "--match", "leading"]
             case (("prefix" | "suffix"), bytes(content)):
                 words += [flag, _spell_bytes(content)]
             case _, bytes(content):

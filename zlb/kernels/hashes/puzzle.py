@@ -22,6 +22,7 @@ from zlb.kernels.hashes.puzzles.matching import (
     rule_for_list,
     rule_for_part,
     rule_for_target,
+    suggest_fromhex,
 )
 from zlb.kernels.interface import KernelError
 from zlb.kernels.validation import check_names, check_range, is_between
@@ -176,7 +177,8 @@ def _rule(params: Mapping[str, object], bits: int) -> Rule | DigestList:
     if goal == "digest" and isinstance(value, str):
         return rule_for_part(value, bits)
     if not isinstance(value, bytes) or len(value) != bits // 8:
-        raise KernelError(f"{goal} must be {bits // 8} bytes, most significant first")
+        hint = suggest_fromhex(value, bits)
+        raise KernelError(f"{goal} must be {bits // 8} bytes, most significant first{hint}")
     if goal == "target":
         return rule_for_target(match, value)
     return rule_for_digest(value) if goal == "digest" else rule_for_bound(value, match)

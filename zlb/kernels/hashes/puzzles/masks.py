@@ -25,8 +25,23 @@ _SETS = {
     "??": b"?",
 }
 _CUSTOM = ("?1", "?2", "?3", "?4")
-_TOKEN = re.compile(r"\??.", re.DOTALL)
+_BYTE = re.compile(r"\?x([0-9a-fA-F]{2})")
+"""How a job spells the byte that users write as `\\xNN`. In a job, that is four characters, so stored jobs
+keep their meaning. Older nodes refuse this spelling, instead of searching other candidates."""
+_TOKEN = re.compile(r"\?x[0-9a-fA-F]{2}|\??.", re.DOTALL)
+_SET_OR_ESCAPE = re.compile(r"\?.|\\(x[0-9a-fA-F]{2})", re.DOTALL)
 _SEPARATOR = re.compile(r"(?<!\\),")
+
+
+def decode_escapes(text: str) -> str:
+    """Return a user's mask as a job has it."""
+    return _SET_OR_ESCAPE.sub(lambda found: f"?{found[1].lower()}" if found[1] else found[0], text)
+
+
+def spell_mask(text: str) -> str:
+    """Return a job's mask as a user writes it."""
+    escaped = re.sub(r"\\(?=x[0-9a-fA-F]{2})", "?x5c", text)
+    return _TOKEN.sub(lambda found: "\\" + found[0][1:] if _BYTE.match(found[0]) else found[0], escaped)
 
 
 def read_mask(text: str) -> list[bytes]:
@@ -60,7 +75,9 @@ def read_mask(text: str) -> list[bytes]:
 
 def describe_foreign_mask(text: str) -> str:
     """Return a hint if a valid mask seems to contain a regular expression, a range or an unused set; else nothing."""
-    literals = re.sub(r"\?.", " ", text)
+    literals = re.sub(r"\?x..|\?.", " ", text)
+    if found := re.search(r"\\[nrt0]", literals):
+        return f"{found[0]} has no special meaning in a mask: write a byte as \\xNN"
     if found := re.search(r"\[\S+\]|\{\d+(,\d+)?\}|\\[dw]|(a-[b-z]|A-[B-Z]|[01]-[2-9])(?=.*,)", literals):
         return f"{found[0]} has no special meaning in a mask: write a set for each position, as in abc,?1?1?d"
     *definitions, rest = _SEPARATOR.split(text)
@@ -75,12 +92,16 @@ def _read_sets(text: str, known: Mapping[str, bytes]) -> list[bytes]:
     for token in _TOKEN.findall(text):
         if token in known:
             sets.append(known[token])
+        elif byte := _BYTE.match(token):
+            sets.append(bytes.fromhex(byte[1]))
         elif token in _CUSTOM:
             raise KernelError(f"the mask does not define {token}; put custom sets first, as in ?l?d,?1?1?1")
         elif token.startswith("?"):
             raise KernelError(f"unknown set {token!a} in the mask; choose from {' '.join(_SETS)}")
         elif not token.isprintable():
-            raise KernelError(f"a mask cannot contain the character {token!a}")
+            raise KernelError(
+                f"a mask cannot contain the character {token!a}: write each of its bytes as \\xNN"
+            )
         else:
             sets += [bytes([byte]) for byte in token.encode()]
     return sets

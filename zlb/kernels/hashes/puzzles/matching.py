@@ -128,6 +128,13 @@ class DigestList(Struct, frozen=True):
         return last._replace(listed=frozenset(map(last.word_of, self.digests)))
 
 
+def suggest_fromhex(value: object, bits: int) -> str:
+    """Return the end of an error message if a value is as long as a digest in hex digits; otherwise nothing."""
+    if isinstance(value, bytes | str) and len(value) == bits // 4:
+        return "; convert hex digits with bytes.fromhex()"
+    return ""
+
+
 def rule_for_list(digests: object, bits: int) -> DigestList:
     """Raise KernelError unless `digests` is a list of whole digests."""
     if not isinstance(digests, list | tuple):
@@ -138,9 +145,10 @@ def rule_for_list(digests: object, bits: int) -> DigestList:
         if not isinstance(digest, bytes):
             raise KernelError(f"each of digests must be bytes, not {type(digest).__name__}")
         if len(digest) != bits // 8:
-            raise KernelError(
+            problem = (
                 f"each of digests must have {bits // 8} bytes, but {digest[:8].hex()}... has {len(digest)}"
             )
+            raise KernelError(problem + suggest_fromhex(digest, bits))
     return DigestList(frozenset(digests), bits)
 
 
