@@ -368,6 +368,23 @@ def test_the_accounts_at_both_ends_are_found(has_sock_diag, host, monkeypatch) -
         assert accounts.find_dialler_account(remote, local) == accounts.UNKNOWN
 
 
+@pytest.mark.parametrize(
+    ("user", "id_map", "can_name"),
+    [
+        (4000, "4000 1000 1\n", False),
+        (4000, "", False),
+        (4000, "0 0 4294967295\n", True),
+        (0, "0 1000 1\n", True),
+    ],
+)
+def test_the_account_that_stands_for_all_outsiders_is_no_proof(monkeypatch, tmp_path, user, id_map, can_name):
+    for name, text in ("OVERFLOW_ID_FILE", "4000\n"), ("ID_MAP_FILE", id_map):
+        (tmp_path / name).write_text(text)
+        monkeypatch.setattr(accounts, name, tmp_path / name)
+    monkeypatch.setattr(os, "geteuid", lambda: user)
+    assert accounts.can_name_accounts.__wrapped__() == can_name
+
+
 def test_a_system_that_lists_no_sockets_cannot_name_accounts(monkeypatch) -> None:
     assert accounts.can_name_accounts.__wrapped__()
     monkeypatch.setattr(accounts, "list_sockets", lambda **_: [])

@@ -10,18 +10,24 @@ import socket
 import sys
 from contextlib import suppress
 from functools import cache
+from pathlib import Path
 
 from zlb.drivers.system.tcp_table import list_sockets, read_host
 
 TRUSTED_VARIABLE = "ZLB_TRUSTED_ACCOUNTS"
 """Names or numeric ids of other accounts that count as this user's own, separated by commas."""
 UNKNOWN = ""
+OVERFLOW_ID_FILE = Path("/proc/sys/kernel/overflowuid")
+ID_MAP_FILE = Path("/proc/self/uid_map")
+IDS = 2**32 - 1
 
 
 @cache
 def can_name_accounts() -> bool:
     """Return whether this system says who owns a TCP socket. Some that imitate Linux do not."""
     if sys.platform != "linux":
+        return False
+    if _shares_id_with_outsiders():
         return False
     with socket.socket() as probe:
         try:
@@ -30,6 +36,16 @@ def can_name_accounts() -> bool:
         except OSError:  # Without loopback only Unix sockets are left, which always name it.
             return True
         return find_listener_account(*probe.getsockname()) != UNKNOWN
+
+
+def _shares_id_with_outsiders() -> bool:
+    """Return whether this process has the id under which its user namespace shows all accounts that it lacks."""
+    try:
+        overflow_id = int(OVERFLOW_ID_FILE.read_text())
+        mapped = sum(int(line.split()[2]) for line in ID_MAP_FILE.read_text().splitlines())
+    except OSError:  # Without these files, assume the kernel's default id, and a namespace.
+        overflow_id, mapped = 65534, 0
+    return sys.platform == "linux" and os.geteuid() == overflow_id and mapped < IDS
 
 
 def is_trusted_account(account: str) -> bool:
