@@ -98,6 +98,15 @@ def test_a_total_counts_each_figure_once_under_either_name():
     assert book.count(ANN) == 11, "a cheat loses its credit"
 
 
+def test_a_cluster_that_continues_another_does_not_double_its_credit():
+    book = CreditBook()
+    book.record_cluster("other", {ANN: 100})
+    book.record_cluster("first", {ANN: 10})
+    book.record_cluster("first.second.third", {ANN: 11})
+    book.record_cluster("first.second.third", {ANN: 12})
+    assert book.count(ANN) == 112
+
+
 def test_old_searches_are_added_up_but_reported_ones_are_not():
     book, count = CreditBook(), 3 * SILENT_JOBS_MAX
     lasting = {f"long {n}": {ANN: 1000} for n in range(count)}

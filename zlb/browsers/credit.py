@@ -35,7 +35,11 @@ class CreditBook(Struct):
         accounts = *self.clusters.values(), *self.jobs.values(), self.earlier
         return sum(account.get(visitor, 0) for account in accounts)
 
-    def record_cluster(self, cluster: str, credit: Credit) -> None:
+    def record_cluster(self, history: str, credit: Credit) -> None:
+        """A cluster that was restored or adopted has a new id, but includes the figures of those in its `history`."""
+        *continued, cluster = history.split(".")
+        for former in continued:
+            self.clusters.pop(former, None)
         self.clusters[cluster] = _by_visitor(credit)
 
     def record_jobs(self, reported: Mapping[str, Credit]) -> None:

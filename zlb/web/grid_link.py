@@ -64,6 +64,8 @@ class TrackerPoll(NamedTuple):
     credit: Sequence[CreditLine] = ()
     goals: Mapping[str, JobGoal] = {}
     error: str = ""
+    history: str = ""
+    """See `Trackers.history`."""
 
 
 class GridLink:
@@ -243,7 +245,9 @@ class GridLink:
             for line in shown
             if line.hits
         }
-        return TrackerPoll(state, trackers.list_peers(), jobs, hits, trackers.ask(ListCredit()), goals)
+        credit = trackers.ask(ListCredit())
+        history = trackers.history
+        return TrackerPoll(state, trackers.list_peers(), jobs, hits, credit, goals, history=history)
 
     def _read_goal(self, job: str, trackers: Trackers) -> JobGoal:
         if (known := self.tracked.goals.get(job)) is not None:

@@ -138,9 +138,7 @@ class VolunteerRuns(RunExecutor, Lender):
         )
         tracked = self._grid.tracked
         if tracked.state is not None and not tracked.error:
-            book.record_cluster(
-                tracked.state.cluster_id, {line.node: line.integers for line in tracked.credit}
-            )
+            book.record_cluster(tracked.history, {line.node: line.integers for line in tracked.credit})
 
     def _end(self, run_id: RunId, outcome: Outcome) -> None:
         """Hand outcomes to the node in batches. Each core has a second run queued meanwhile."""
