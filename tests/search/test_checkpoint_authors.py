@@ -1,20 +1,21 @@
-"""A checkpoint says who has searched it, so that a newcomer who is caught later does not void it."""
+"""A checkpoint file remembers who has searched what, so that a cheat costs only its own ranges."""
 
-import pytest
-
-from zlb.core.events import JobSnapshot
-from zlb.core.work import StopRule
-from zlb.membership.grid_target import GridTarget
+from zlb.core.events import HitFound, JobSnapshot
+from zlb.core.work import Oracle, SearchJob, StopRule
 from zlb.search.checkpoint_file import SearchCheckpoint
-from zlb.search.request import SearchRequest
+from zlb.wire import values
+
+JOB = SearchJob("j-1", "md5", values.pack({"difficulty": 1}), ((0, 100),), StopRule.ALL, 0)
 
 
-@pytest.mark.parametrize("rule", [StopRule.ALL, StopRule.LOWEST])
-@pytest.mark.parametrize("authors", [None, ("ann.key.p-1",)])
-def test_a_resumed_search_knows_the_authors_that_were_saved(tmp_path, rule, authors):
-    request = SearchRequest.create(GridTarget(tmp_path, 1), "md5", {"difficulty": 60}, ((0, 9),), rule)
-    with SearchCheckpoint(request.job, tmp_path / "saved").record(lambda event: None) as listen:
-        listen(JobSnapshot(request.job.id, ((0, 5),), None, authors=authors))
-    loaded = SearchCheckpoint(request.job, tmp_path / "saved")
-    loaded.load(request.make_oracle())
-    assert (loaded.resumed.done, loaded.resumed.authors) == (((0, 5),), authors)
+def test_a_checkpoint_keeps_the_latest_author_of_each_range_that_is_done(tmp_path):
+    checkpoint = SearchCheckpoint(JOB, tmp_path / "saved")
+    with checkpoint.record(lambda event: None) as listen:
+        for n in 5, 25, 45, 70:
+            listen(HitFound(JOB.id, n, b"#", "ann"))
+        listen(JobSnapshot(JOB.id, ((0, 30),), None, authored=(("ann", 0, 10), ("cheat", 10, 30))))
+        listen(JobSnapshot(JOB.id, ((0, 20), (40, 50)), None, authored=(("bob", 10, 20),)))
+    loaded = SearchCheckpoint(JOB, tmp_path / "saved")
+    loaded.load(Oracle(lambda n: b"#"))
+    assert loaded.resumed.authored == (("ann", 0, 10), ("bob", 10, 20))
+    assert loaded.resumed.loose == (5, 25, 70)

@@ -48,7 +48,27 @@ def test_a_holder_that_is_stopped_saves_its_results_first():
     assert sum(count for _, count in grid.entry.done) == node.coordinator.ledger.done.measure > 0
 
 
-def test_a_volunteer_that_is_caught_after_a_restart_fails_the_search_and_voids_the_earlier_work():
+@pytest.fixture
+def forgotten_authors(monkeypatch):
+    """As in a search with more ranges than the trackers keep authors for."""
+    monkeypatch.setattr("zlb.protocols.search.verification.authorship.AUTHORED_SPANS_MAX", 0)
+
+
+def test_a_volunteer_that_is_caught_after_a_restart_costs_only_its_own_work():
+    grid = HeldGrid(4)
+    first = grid.add_holder(JOB, 1)
+    grid.run(10)
+    grid.world.crash(first)
+    second = grid.add_holder(JOB, 2)
+    grid.world.call(grid.world.now + 1, second.name, lambda node, now: node.on_caught(now, "ada", "lied"))
+    grid.run(120)
+    entry = grid.entry
+    ((_, size),) = entry.done
+    assert (entry.status, entry.credit["ada"], sum(entry.credit.values())) == (Status.COMPLETE, 0, size)
+    assert entry.accused[0].again > 0
+
+
+def test_a_caught_volunteer_whose_ranges_are_forgotten_fails_the_search_and_voids_them(forgotten_authors):
     grid = HeldGrid(4)
     first = grid.add_holder(JOB, 1)
     grid.run(10)
@@ -61,7 +81,7 @@ def test_a_volunteer_that_is_caught_after_a_restart_fails_the_search_and_voids_t
     assert (grid.entry.status, grid.entry.done, sum(grid.entry.credit.values())) == (Status.FAILED, [], 0)
 
 
-def test_a_search_that_a_cheat_has_failed_is_reopened_with_its_ban():
+def test_a_search_that_a_cheat_has_failed_is_reopened_with_its_ban(forgotten_authors):
     grid = HeldGrid(4)
     first = grid.add_holder(JOB, 1)
     grid.run(10)
@@ -107,7 +127,7 @@ def test_a_newcomer_that_is_caught_after_a_restart_does_not_end_the_search():
     assert [accusation.node for accusation in grid.entry.accused] == ["eve"]
 
 
-def test_a_search_fails_if_its_holder_was_lost_between_an_accusation_and_its_consequences():
+def test_a_search_fails_if_its_holder_was_lost_between_an_accusation_and_its_consequences(forgotten_authors):
     grid = HeldGrid(4)
     first = grid.add_holder(JOB, 1)
     grid.run(10)

@@ -129,12 +129,23 @@ class Office:
         self.roster()
         self.answer()
 
+    def resume(self) -> None:
+        """The roster comes, and the tracker answers until the job has begun, or was given up."""
+        self.roster()
+        self.answer()
+        while J in self.core.jobs and self.core.coordinator(J) is None and self._asks_a_query():
+            self.answer()
+
+    def _asks_a_query(self) -> bool:
+        self.tick()
+        return any(ask.kind == AskKind.QUERY for ask in self.asks)
+
     def hear(self, message: Message, src: NodeId = W) -> list[Effect] | None:
         effects = self.core.on_message(self.now, src, message)
         return None if effects is None else self.do(effects)
 
     def lease(self, want: int = 1, src: NodeId = W, sequence: int = 1) -> list[tuple[int, int, int]]:
-        effects = self.hear(TaskRequest(J, 1, sequence, want, 0.0, True, 1), src) or []
+        effects = self.hear(TaskRequest(J, 1, sequence, want, 0.0, True, self.epoch), src) or []
         (transfer,) = [
             e.message for e in effects if isinstance(e, Send) and isinstance(e.message, TaskTransfer)
         ]
@@ -147,7 +158,7 @@ class Office:
         for lease, start, stop in leases:
             hits = tuple(WireHit(n, digest(n) or b"") for n in range(start, stop) if digest(n))
             parts.append(LeaseReport(lease, True, (WireInterval(start, stop - start),), hits, MS, ""))
-        return self.hear(TaskReport(J, 1, sequence, tuple(parts), 1), src)
+        return self.hear(TaskReport(J, 1, sequence, tuple(parts), self.epoch), src)
 
     def told(self, kind: type[Message], to: NodeId | None = None) -> list[Message]:
         """Take out the messages of a kind."""
@@ -157,6 +168,11 @@ class Office:
         found = [send for send in sends if to in (None, send.to)]
         self.out = [effect for effect in self.out if effect not in found]
         return [send.message for send in found]
+
+    @property
+    def epoch(self) -> int:
+        coordinator = self.core.coordinator(J)
+        return 1 if coordinator is None else coordinator.epoch
 
     @property
     def notices(self) -> list[str]:

@@ -130,6 +130,8 @@ class JobSnapshot(NamedTuple):
     """Whether a cheat's integers were taken back, so that the earlier snapshots are wrong."""
     authors: tuple[str, ...] | None = None
     """See `ResumedState`."""
+    authored: tuple[tuple[NodeId, int, int], ...] = ()
+    """The authors of the ranges that were done since the previous snapshot, in order. Some may be taken back by now."""
 
 
 INTERRUPTED, TIMEOUT, UNREACHABLE = "interrupted", "timeout", "unreachable"

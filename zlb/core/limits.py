@@ -143,6 +143,8 @@ UNVERIFIED_LEASES_MAX = 64
 """The latest leases of a worker, in which a hit that another worker reports shows that it was withheld."""
 SETTLED_ENTRIES_MAX = 1 << 21
 """The ranges and hits of earlier leases that a coordinator keeps by author, to repeat a cheat's: at most 200 MB."""
+AUTHORED_SPANS_MAX = 100_000
+"""The ranges of one search whose authors outlast a restart: 8 MB in a tracker's memory, less than its hits may take."""
 LATE_LEASES_MAX = 8_192
 """Expired and ended leases remembered, so that a late result can still be told from a stranger's, and judged by what
 was asked of it. Some 1.5 KB each (bench/ledger.py)."""

@@ -15,12 +15,15 @@ from zlb.core.ids import NodeId, Span
 from zlb.core.message import Count, Name, NodeOrNone, Text, Where, Word
 from zlb.core.older.wordings import PARKED_WORDING
 from zlb.core.work import Pattern, Row, StopRule
+from zlb.protocols.search.verification.authorship import Authored
 from zlb.protocols.search.verification.credit import CHANGE_MAX
 from zlb.wire.feed_messages import Subscription
 from zlb.wire.messages import Warnings
 
 WireSpan = tuple[Count, Annotated[int, Meta(ge=1)]]
 """Start and count: an end of 2^64 would not fit."""
+WireAuthored = tuple[Name, Count, Annotated[int, Meta(ge=1)]]
+"""An author and its `WireSpan`."""
 HitPair = tuple[Count, bytes]
 Change = Annotated[int, Meta(ge=-CHANGE_MAX, le=CHANGE_MAX)]
 Priority = Annotated[int, Meta(ge=0, le=limits.PRIORITY_MAX)]
@@ -251,6 +254,8 @@ class Checkpoint(Command, frozen=True):
     """The workers that reported `hits`, in order, each with its count."""
     warnings: Warnings = ()
     """Lines for the submitter."""
+    authored: tuple[WireAuthored, ...] = ()
+    """Who has searched ranges that are done by now. No command depends on it, so a replica may ignore it."""
 
 
 class Finish(Command, frozen=True):
@@ -303,6 +308,14 @@ def read_spans(spans: Iterable[WireSpan]) -> tuple[Span, ...]:
 def write_spans(spans: Iterable[Span]) -> tuple[WireSpan, ...]:
     """Return ranges as they are sent."""
     return tuple((start, stop - start) for start, stop in spans)
+
+
+def read_authored(authored: Iterable[WireAuthored]) -> tuple[Authored, ...]:
+    return tuple((NodeId(author), start, start + count) for author, start, count in authored)
+
+
+def write_authored(authored: Iterable[Authored]) -> tuple[WireAuthored, ...]:
+    return tuple((author, start, stop - start) for author, start, stop in authored)
 
 
 def wire_row(row: Row) -> WireRow:

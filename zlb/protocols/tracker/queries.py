@@ -36,12 +36,14 @@ from zlb.protocols.tracker.commands import (
     Status,
     Submit,
     TrackerCall,
+    WireAuthored,
     WireRow,
     WireSpan,
     pack_result,
     read_spans,
     unpack,
     wire_row,
+    write_authored,
 )
 from zlb.protocols.tracker.job_entry import JobEntry
 from zlb.protocols.tracker.registry import Registry
@@ -123,6 +125,8 @@ class CreditLine(Struct, frozen=True, array_like=True):
 
 
 LIST_BYTES_MAX = MESSAGE_BYTES_MAX - 16_384
+HISTORY_PAGE = 5_000
+"""At most 480 KB."""
 LOOSE_MAX = 10_000
 """Some 90 KB; there are few, unless a worker with many hits has just been found out."""
 
@@ -135,6 +139,7 @@ class Resumption(Struct, frozen=True, array_like=True):
     status: Status
     done: tuple[WireSpan, ...]
     hits: int
+    """Without those that `loose` has no room for, which count when they are found again."""
     lowest: HitPair | None
     tested: int
     recomputed: int
@@ -146,6 +151,15 @@ class Resumption(Struct, frozen=True, array_like=True):
     searchers: tuple[tuple[str, int], ...] = ()
     """The credit of any other search. The previous release would count that twice if it came as `credit`."""
     by_earlier_kernels: tuple[WireSpan, ...] = ()
+    has_history: bool = False
+    """Whether `ReadHistory` tells more: authors, or hits that `loose` has no room for."""
+
+
+class HistoryPage(Struct, frozen=True, array_like=True):
+    """Up to `HISTORY_PAGE` of a job's hits, and as many of its ranges with their authors."""
+
+    hits: tuple[Count, ...]
+    authored: tuple[WireAuthored, ...]
 
 
 class Evidenced(Struct, frozen=True, array_like=True):
@@ -197,6 +211,14 @@ class ResumeJob(Query[Resumption], frozen=True):
     epoch: Count
 
 
+class ReadHistory(Query[HistoryPage], frozen=True):
+    """Return a `HistoryPage` from `position` on, for the coordinator of that epoch."""
+
+    job: Name
+    epoch: Count
+    position: Annotated[int, Meta(ge=0, le=1 << 32)]
+
+
 class ReadEvidence(Query[Evidenced], frozen=True):
     """Return rows of a certificate as `Evidenced`, from position `rows_from` on, ascending."""
 
@@ -222,7 +244,17 @@ class ListSinks(Query[tuple[Subscription, ...]], frozen=True):
     feed: Name
 
 
-Queries = ListSinks | ListJobs | ListPeers | WatchJob | DescribeJob | ResumeJob | ReadEvidence | ListCredit
+Queries = (
+    ListSinks
+    | ListJobs
+    | ListPeers
+    | WatchJob
+    | DescribeJob
+    | ResumeJob
+    | ReadHistory
+    | ReadEvidence
+    | ListCredit
+)
 _DECODER = msgspec.msgpack.Decoder(Queries)
 _OWN_CREDIT_DECODER = msgspec.msgpack.Decoder(ListOwnCredit)
 
@@ -277,7 +309,14 @@ def _find_answer(registry: Registry, query: Queries, time_ns: int) -> object:
         case DescribeJob(job) if JobId(job) in registry.evicted:
             return Denied.EVICTED
         case ResumeJob(job, epoch) if (entry := registry.jobs.get(JobId(job))) is not None:
-            return _resumption(entry) if epoch == entry.epoch else Denied.STALE
+            has_authors = bool(registry.authorship.get(JobId(job)))
+            return _resumption(entry, has_authors) if epoch == entry.epoch else Denied.STALE
+        case ReadHistory(job, epoch, position) if (entry := registry.jobs.get(JobId(job))) is not None:
+            if epoch != entry.epoch:
+                return Denied.STALE
+            page = position, position + HISTORY_PAGE
+            authored = islice(registry.authorship.get(JobId(job), ()), *page)
+            return HistoryPage(tuple(islice(entry.hits, *page)), write_authored(authored))
         case ReadEvidence(job, rows_from) if (entry := registry.jobs.get(JobId(job))) is not None:
             return _evidence(registry, JobId(job), entry, rows_from)
         case ListCredit(jobs) if all(JobId(job) in registry.jobs for job in jobs):
@@ -372,21 +411,23 @@ def _evidence(registry: Registry, job: JobId, entry: JobEntry, rows_from: int) -
     return Evidenced(len(rows), tuple(map(wire_row, some)), entry.last_coordinator)
 
 
-def _resumption(entry: JobEntry) -> Resumption:
+def _resumption(entry: JobEntry, has_authors: bool = False) -> Resumption:
     finished = IntervalSet(read_spans(entry.done))
-    loose = (n for n in entry.hits if n not in finished)
+    loose = [n for n in entry.hits if n not in finished]
+    unnamed = len(loose[LOOSE_MAX:])
     return Resumption(
         spec=entry.spec,
         priority=entry.priority,
         status=entry.status,
         done=tuple(entry.done),
-        hits=len(entry.hits),
+        hits=len(entry.hits) - unnamed,
         lowest=_lowest(entry),
         tested=entry.tested,
         recomputed=entry.recomputed,
-        loose=tuple(islice(loose, LOOSE_MAX)),
+        loose=tuple(loose[:LOOSE_MAX]),
         accused=entry.accused,
         credit=tuple(entry.credit.items()) if is_held(entry.spec.kernel) else (),
         searchers=() if is_held(entry.spec.kernel) else tuple(entry.credit.items()),
         by_earlier_kernels=tuple(entry.by_earlier_kernels),
+        has_history=has_authors or unnamed > 0,
     )

@@ -26,10 +26,11 @@ from msgspec import Struct
 from zlb.core import limits
 from zlb.core.formats import TRACKER_SNAPSHOT, Versioned
 from zlb.core.held_searches import find_held_search, is_held
-from zlb.core.ids import Endpoint, JobId, NodeId, find_machine
+from zlb.core.ids import Endpoint, JobId, NodeId, Span, find_machine
 from zlb.core.interval_set import IntervalSet
 from zlb.core.work import StopRule
 from zlb.protocols.membership.departures import Departures
+from zlb.protocols.search.verification.authorship import Authorship
 from zlb.protocols.search.verification.coverage_rows import CoverageRows
 from zlb.protocols.search.verification.credit import add_changes
 from zlb.protocols.tracker.commands import (
@@ -59,13 +60,16 @@ from zlb.protocols.tracker.commands import (
     Steer,
     Submit,
     Tick,
+    WireAuthored,
     WireRow,
     WireSpan,
     pack_result,
+    read_authored,
     read_spans,
     row_of,
     unpack,
     wire_row,
+    write_authored,
     write_spans,
 )
 from zlb.protocols.tracker.job_entry import JobEntry
@@ -109,6 +113,7 @@ class _StateWithEviction(Struct):
     ended: list[JobId]
     evicted: list[JobId]
     kept: list[JobId] = []
+    authored: dict[JobId, tuple[WireAuthored, ...]] = {}
 
 
 class Registry:
@@ -131,6 +136,8 @@ class Registry:
         self.keys: dict[str, JobId] = {}
         self.evidence: dict[JobId, CoverageRows] = {}
         """The rows of jobs that will be certified, unless there were too many."""
+        self.authorship: dict[JobId, Authorship] = {}
+        """If it `reopens`: of the jobs that have not finished. Replicas of an earlier release lack it."""
         self.credit: dict[NodeId, int] = {}
         """The credit for all jobs there ever were."""
         self.credited_nodes: dict[str, set[NodeId]] = {}
@@ -196,7 +203,10 @@ class Registry:
         if not self.evicts_by_end:
             return msgspec.msgpack.encode(state)
         version = 3 if self.reopens else 2
-        whole = _StateWithEviction(version, state, list(self._ended), list(self.evicted), list(self.kept))
+        authored = {job: write_authored(authorship) for job, authorship in self.authorship.items()}
+        whole = _StateWithEviction(
+            version, state, list(self._ended), list(self.evicted), list(self.kept), authored
+        )
         return msgspec.msgpack.encode(whole)
 
     def restore(self, data: bytes) -> None:
@@ -206,6 +216,7 @@ class Registry:
         self.evicted = {}
         self.reopens = False
         self.kept = {}
+        self.authorship = {}
         if isinstance(state, Versioned):
             SNAPSHOT_FORMAT.check(state.format, "the cluster's snapshot")
             whole = msgspec.msgpack.decode(data, type=_StateWithEviction)
@@ -215,6 +226,7 @@ class Registry:
             self.evicted = dict.fromkeys(whole.evicted)
             self.reopens = whole.format >= 3
             self.kept = dict.fromkeys(whole.kept)
+            self.authorship = {job: Authorship(read_authored(rows)) for job, rows in whole.authored.items()}
         self.version = state.version
         self.time_ns = state.time_ns
         self.history = state.history
@@ -426,12 +438,15 @@ class Registry:
         entry.checkpoint = checkpoint.number
         finished = IntervalSet(read_spans(entry.done))
         wanted = IntervalSet(read_spans(entry.spec.spans))
+        replaced = [part for span in read_spans(checkpoint.done) for part in finished.overlap(*span)]
         for span in read_spans(checkpoint.undone):
-            finished.remove(*span)
+            replaced += finished.remove(*span)
         for span in read_spans(checkpoint.done):
             for part in wanted.overlap(*span):
                 finished.add(*part)
         entry.done = list(write_spans(finished))
+        if self.reopens:  # before, snapshots have no room for it
+            self._note_authors(checkpoint, replaced, finished)
         if checkpoint.done:
             entry.advanced_at = self.time_ns
         entry.accused = (*entry.accused, *checkpoint.accused)[: limits.BANS_PER_JOB_MAX]
@@ -448,6 +463,16 @@ class Registry:
         if JobId(checkpoint.job) in self.evidence:
             self._on_evidence(max(0, self.time_ns - entry.submitted_at), checkpoint, entry, wanted)
         return JobId(checkpoint.job) in self.evidence
+
+    def _note_authors(self, checkpoint: Checkpoint, replaced: list[Span], finished: IntervalSet) -> None:
+        """The `replaced` integers were taken back or searched again, so their earlier authors no longer count."""
+        authorship = self.authorship.setdefault(JobId(checkpoint.job), Authorship())
+        authorship.remove(replaced)
+        authorship.extend(
+            (author, *span)
+            for author, start, stop in read_authored(checkpoint.authored)
+            for span in finished.overlap(start, stop)
+        )
 
     def _on_evidence(self, at_ns: int, checkpoint: Checkpoint, entry: JobEntry, wanted: IntervalSet) -> None:
         """Keep a checkpoint's rows for the certificate. They replace earlier rows about the same integers.
@@ -550,6 +575,8 @@ class Registry:
         entry.detail = detail
         entry.ended_at = self.time_ns
         del self.open_jobs[job]
+        if status in FINISHED:
+            self.authorship.pop(job, None)
         self.version += 1
         if self.evicts_by_end and job not in self.kept:
             self._ended[job] = None
@@ -568,6 +595,7 @@ class Registry:
         self.kept.pop(job, None)
         self.keys.pop(self.jobs.pop(job).spec.key, None)
         self.evidence.pop(job, None)
+        self.authorship.pop(job, None)
         if self.evicts_by_end:
             self.evicted[job] = None
         if len(self.evicted) > limits.EVICTED_JOBS_MAX:

@@ -160,6 +160,20 @@ def test_a_search_fails_and_gives_up_what_a_cheat_may_have_searched_before_a_res
     assert snapshot.authors == ((OWN,) if fails else (OWN, HONEST))
 
 
+def test_snapshots_name_the_authors_that_a_successor_needs():
+    first = Search(UNCHECKED)
+    for worker in LAZY, OWN, LAZY:
+        first.work(worker)
+    first.catch(SECOND)
+    snapshots = emitted(first.effects, JobSnapshot)
+    authored = tuple(row for snapshot in snapshots for row in snapshot.authored)
+    assert authored == ((LAZY, 0, 10), (OWN, 10, 20), (LAZY, 20, 30))
+    search = Search(UNCHECKED, resumed=ResumedState(snapshots[-1].done, authored=authored))
+    search.catch(LAZY_TWIN)
+    assert search.core.ended is None and list(search.core.ledger.done) == [(10, 20)]
+    search.core.ledger.check()
+
+
 def test_a_cheats_integers_above_the_lowest_hit_are_not_repeated():
     search = Search(UNCHECKED)
     search.work(LAZY)

@@ -1,7 +1,7 @@
 """The jobs that the tracker has assigned to this peer. It saves their progress at the tracker in checkpoints.
 
 ```
- roster names us ─► ResumeJob ─► Coordinator ─► Checkpoint (at most one a second, one at a time) ─► TASK_ACK kept
+ roster names us ─► JobHistory ─► Coordinator ─► Checkpoint (at most one a second, one at a time) ─► TASK_ACK kept
  roster names another, STALE ─► forgotten             job ended ─► last Checkpoint ─► Finish ─► JOB_CLOSED
 ```
 """
@@ -22,17 +22,17 @@ from zlb.core.events import Answered, JobEnded, JobProgress, JobWarning, Notice,
 from zlb.core.held_searches import find_held_search, is_held
 from zlb.core.humanize import clip
 from zlb.core.ids import JobId, NodeId
-from zlb.core.interval_set import count_integers
 from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
 from zlb.core.node import Core
 from zlb.core.timers import NEVER
-from zlb.core.work import Checker, Hit, SearchJob, Standing
-from zlb.protocols.search.coordinator.checkpoints import CheckpointDelta, ResumedState
+from zlb.core.work import Checker, SearchJob, Standing
+from zlb.protocols.search.coordinator.checkpoints import CheckpointDelta
 from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.coordinator.job_history import JobHistory
 from zlb.protocols.search.coordinator.job_warnings import CompareVersions, JobWarnings, has_no_versions
 from zlb.protocols.search.coordinator.lease_server import LinkFacts
-from zlb.protocols.search.verification.credit import Change, add_changes, find_changes, list_authors
+from zlb.protocols.search.verification.credit import Change, add_changes, find_changes
 from zlb.protocols.search.verification.trust import Trust, read_standing
 from zlb.protocols.tracker import commands, queries
 from zlb.protocols.tracker.client import TrackerClient
@@ -58,6 +58,8 @@ class _AssignedJob:
     number: int
     """The number of its pending ask, or 0. There is at most one, so the log gets its checkpoints in order."""
     coordinator: Coordinator | None = None
+    history: JobHistory | None = None
+    """What the tracker has sent so far, while more of it is being read."""
     delta: CheckpointDelta | None = None
     """The content of the pending checkpoint."""
     credit: dict[NodeId, int] = field(default_factory=dict)
@@ -283,11 +285,7 @@ class AssignedJobs(Core):
             self._finish_if_cancelled(now, job, assigned)
             return
         if assigned.coordinator is None and not assigned.finishing:
-            resumed = queries.ResumeJob.read(answer.payload)
-            if isinstance(resumed, Denied) or resumed.status not in commands.OPEN:
-                del self._assigned[job]
-            else:
-                self._begin(now, job, assigned, resumed)
+            self._on_history(now, job, assigned, answer.payload)
             return
         ok, why = commands.unpack_result(answer.payload)
         if why in commands.OVERFLOWS:
@@ -299,6 +297,28 @@ class AssignedJobs(Core):
             self._drop(job, assigned, over=True)
         else:
             self._on_checkpoint_saved(now, job, assigned, keeps_rows=bool(why))
+
+    def _on_history(self, now: int, job: JobId, assigned: _AssignedJob, payload: bytes) -> None:
+        """Take in an answer about a job that has not begun. Ask for the next page, or begin."""
+        history = assigned.history
+        if history is None:
+            resumed = queries.ResumeJob.read(payload)
+            if isinstance(resumed, Denied) or resumed.status not in commands.OPEN:
+                del self._assigned[job]
+                return
+            history = assigned.history = JobHistory(resumed)
+        else:
+            page = queries.ReadHistory.read(payload)
+            if isinstance(page, Denied) and page is not Denied.MALFORMED:
+                del self._assigned[job]
+                return
+            history.add(None if isinstance(page, Denied) else page)
+        if history.position is None:
+            assigned.history = None
+            self._begin(now, job, assigned, history)
+        else:
+            query = queries.ReadHistory(job, assigned.epoch, history.position)
+            assigned.number = self.tracker_client.ask(now, AskKind.QUERY, commands.pack(query))
 
     def _on_checkpoint_saved(self, now: int, job: JobId, assigned: _AssignedJob, keeps_rows: bool) -> None:
         """Acknowledge its reports. `keeps_rows` is whether the tracker still collects rows for a certificate."""
@@ -322,7 +342,8 @@ class AssignedJobs(Core):
         if declined.cancelling and not declined.number:
             self._send_finish(now, declined, Finish(job, declined.epoch, Status.CANCELLED, ""))
 
-    def _begin(self, now: int, job: JobId, assigned: _AssignedJob, resumed: queries.Resumption) -> None:
+    def _begin(self, now: int, job: JobId, assigned: _AssignedJob, history: JobHistory) -> None:
+        resumed = history.resumption
         spec = resumed.spec
         if is_held(spec.kernel) and find_held_search(self.me) != job:  # an older leader has chosen us
             del self._assigned[job]
@@ -338,9 +359,7 @@ class AssignedJobs(Core):
             finish = Finish(job, assigned.epoch, Status.FAILED, oracle[: limits.TEXT_BYTES_MAX])
             self._send_finish(now, assigned, finish)
             return
-        lowest = None if resumed.lowest is None else Hit(*resumed.lowest)
-        done = commands.read_spans(resumed.done)
-        assigned.inherited = {NodeId(node): count for node, count in (*resumed.credit, *resumed.searchers)}
+        assigned.inherited = dict(history.credit)
         coordinator = Coordinator(
             self.me,
             self.incarnation,
@@ -354,15 +373,7 @@ class AssignedJobs(Core):
             ),
             self._rng,
             assigned.epoch,
-            ResumedState(
-                done,
-                resumed.hits,
-                lowest,
-                resumed.tested,
-                resumed.recomputed,
-                resumed.loose,
-                list_authors(assigned.inherited, count_integers(done)),
-            ),
+            history.resume(),
             self._sequence,
             self.trust,
             links=self._links,
@@ -370,12 +381,13 @@ class AssignedJobs(Core):
         )
         for accusation in resumed.accused:
             coordinator.supervisor.bans.add(NodeId(accusation.node), accusation.is_browser)
-        # The last coordinator may have ended before it had taken back a cheat's work.
-        for node, count in assigned.inherited.items():
-            if count > 0 and any(node == accusation.node for accusation in resumed.accused):
-                coordinator.supervisor.fail_for_unattributed(node)
         assigned.coordinator = coordinator
         assigned.credit = dict(assigned.inherited)
+        if resumed.accused:  # the last coordinator may have ended before it had taken back a cheat's work
+            coordinator.supervisor.reject_inherited()
+            self._discredit_banned(assigned)
+            if coordinator.ledger.settled.has_unattributed and (cheat := history.find_unattributed_cheat()):
+                coordinator.supervisor.fail_for_unattributed(cheat)
         self._emit(Notice(f"coordinates job {job}, epoch {assigned.epoch}"))
         self._absorb(now, job, assigned, coordinator.on_start(now))
         self._steer(now, assigned, coordinator)
@@ -399,7 +411,9 @@ class AssignedJobs(Core):
         delta = assigned.delta = coordinator.checkpoints.take(coordinator.supervisor.coverage)
         if delta.cut:  # credit is for what the log says is done, and some of that has yet to follow
             credit = []
-        if not (delta.done or delta.hits or delta.undone or credit):  # all of it is in the log already
+        if not (
+            delta.done or delta.hits or delta.undone or delta.authored or credit
+        ):  # all of it is in the log already
             assigned.delta = None
             self._absorb(now, job, assigned, coordinator.on_kept(delta.reports))
             self._schedule(now, assigned, coordinator)
@@ -416,6 +430,7 @@ class AssignedJobs(Core):
             rows=tuple(map(commands.wire_row, delta.rows)),
             credit=tuple(credit),
             finders=delta.finders,
+            authored=commands.write_authored(delta.authored),
         )
         add_changes(assigned.credit, credit, limits.WORKERS_PER_JOB_MAX)
         assigned.number = self._tell(now, checkpoint)
@@ -438,11 +453,21 @@ class AssignedJobs(Core):
         )
         assigned.number = self._tell(now, checkpoint)
 
+    def _discredit_banned(self, assigned: _AssignedJob) -> None:
+        """Take the credit for what `WorkerSupervisor.reject_inherited` has taken back."""
+        assert assigned.coordinator is not None
+        for node in filter(assigned.coordinator.supervisor.bans.covers, assigned.inherited):
+            assigned.inherited[node] = 0
+
     def _find_credit(self, assigned: _AssignedJob, coordinator: Coordinator) -> list[Change]:
         """Return the changes of credit since the last checkpoint. Integers that still lack their quorum earn none."""
         credit = coordinator.supervisor.workers.share_credit(coordinator.ledger.count_unconfirmed())
         if coordinator.supervisor.has_rejected_earlier:
-            assigned.inherited = dict.fromkeys(assigned.inherited, 0)
+            kept = coordinator.ledger.settled.inherited
+            assigned.inherited = {
+                node: min(count, kept[node].measure) if node in kept else 0
+                for node, count in assigned.inherited.items()
+            }
         credit.update(assigned.inherited)
         # A worker whose record was evicted counts from zero if it returns.
         assigned.credit = {node: count for node, count in assigned.credit.items() if node in credit}
@@ -491,6 +516,7 @@ class AssignedJobs(Core):
                 case Emit(JobProgress()):
                     pass
                 case Emit(WorkerAccused(_, node, why, again, is_browser)):
+                    self._discredit_banned(assigned)
                     why = clip(why, limits.ACCUSATION_BYTES_MAX)
                     assigned.accused.append(Accusation(node, why, min(again, limits.COUNT_MAX), is_browser))
                     assigned.checkpoint_at = now

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import groupby, islice
 from typing import NamedTuple
 
@@ -11,7 +11,11 @@ from zlb.core.ids import NodeId, Span
 from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import HIT_BYTES, HITS_PER_CHECKPOINT_MAX, ROWS_BYTES_MAX, SPANS_PER_CHECKPOINT_MAX
 from zlb.core.work import Hit, Row, count_room
+from zlb.protocols.search.verification.authorship import Authored, Authorship
 from zlb.protocols.search.verification.coverage_rows import ROW_BYTES_MAX, CoverageRows
+
+SPANS_PER_AUTHORED = 5
+"""A range with the name of its author takes the room of so many plain ones."""
 
 
 class ResumedState(NamedTuple):
@@ -24,9 +28,10 @@ class ResumedState(NamedTuple):
     tested: int = 0
     recomputed: int = 0
     loose: tuple[int, ...] = ()
-    """Hits in the log whose integers are not done: they will be found again."""
+    """Hits that may be found again: those whose integers are not done, and those within `authored`."""
     authors: tuple[str, ...] | None = None
-    """All who may have searched any of `done`; None: anybody."""
+    """All who may have searched any of `done` outside of `authored`; None: anybody."""
+    authored: tuple[Authored, ...] = ()
 
 
 class ReportId(NamedTuple):
@@ -51,6 +56,8 @@ class CheckpointDelta(NamedTuple):
     """Whether something had no room and follows in the next one."""
     finders: tuple[tuple[NodeId, int], ...] = ()
     """See `Checkpoint.finders`."""
+    authored: tuple[Authored, ...] = ()
+    """The authors of ranges that this checkpoint or an earlier one calls done."""
 
 
 class CheckpointBuffer:
@@ -66,9 +73,10 @@ class CheckpointBuffer:
         self._hits: list[tuple[NodeId, Hit]] = []
         """Each with its finder. `_take_hits` leaves them sorted."""
         self._reports: dict[ReportId, None] = {}
+        self._authorship = Authorship()
 
     def __bool__(self) -> bool:
-        return bool(self._done or self._undone or self._hits or self._reports)
+        return bool(self._done or self._undone or self._hits or self._reports or self._authorship)
 
     def add(self, spans: Iterable[Span], hits: Iterable[Hit], finder: NodeId) -> None:
         """Add integers that are done, and the hits that `finder` has reported among them."""
@@ -77,8 +85,13 @@ class CheckpointBuffer:
             self._undone.remove(start, stop)
         self._hits += ((finder, hit) for hit in hits)
 
+    def add_author(self, author: NodeId, spans: Sequence[Span]) -> None:
+        self._authorship.extend((author, start, stop) for start, stop in spans)
+
     def undo(self, spans: Iterable[Span]) -> None:
         """Note that integers are not done after all."""
+        spans = list(spans)
+        self._authorship.remove(spans)
         for start, stop in spans:
             self._undone.add(start, stop)
             self._done.remove(start, stop)
@@ -88,7 +101,23 @@ class CheckpointBuffer:
         self._reports[report] = None
 
     def take(self, coverage: CoverageRows | None = None) -> CheckpointDelta:
-        """Take out what fits the next checkpoint. Rows of `coverage` travel with their integers."""
+        """Take out what fits the next checkpoint. Rows of `coverage` travel with their integers.
+
+        Authors get the room that is left. They never precede their integers, which another peer might then search.
+        """
+        delta = self._take_results(coverage)
+        room = (SPANS_PER_CHECKPOINT_MAX - len(delta.done) - len(delta.undone)) // SPANS_PER_AUTHORED
+        unsaved = Authorship(
+            (author, *span)
+            for author, start, stop in self._authorship
+            for span in self._done.overlap(start, stop)
+        )
+        self._authorship.remove(self._done)
+        ready = list(self._authorship)
+        self._authorship = Authorship([*ready[room:], *unsaved])
+        return delta._replace(authored=tuple(ready[:room]), cut=delta.cut or bool(self._authorship))
+
+    def _take_results(self, coverage: CoverageRows | None) -> CheckpointDelta:
         hits, finders, left = self._take_hits()
         room = min(ROWS_BYTES_MAX, HIT_BYTES * left)
         lacks_room_for_row = coverage is not None and room < ROW_BYTES_MAX

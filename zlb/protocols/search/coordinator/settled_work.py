@@ -1,7 +1,7 @@
 """Remembers who has searched the integers that are done, so that all work of a cheat can be repeated.
 
-That is not known of integers that were done before a restart, nor once the record is full. Only the names of their
-authors are kept then. If one of those is caught, none of these integers can be believed.
+That is not known of integers that the `Authorship` of earlier coordinators lacks, nor once the record is full. Only the
+names of their authors are kept then. If one of those is caught, none of these integers can be believed.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from zlb.core.ids import NodeId, Span
 from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import SETTLED_ENTRIES_MAX, WORKERS_PER_JOB_MAX
+from zlb.protocols.search.verification.authorship import Authored
 
 
 class SettledWork:
@@ -23,11 +24,25 @@ class SettledWork:
         self._hits: dict[NodeId, array[int]] = {}
         self._entries = 0
         """The number of ranges and hits in these two."""
+        self.inherited: dict[NodeId, IntervalSet] = {}
+        """By author, to be read only: what was searched under earlier coordinators."""
         self._unattributed = IntervalSet(earlier)
         self._unattributed_authors = None if earlier_authors is None else set(earlier_authors)
         """Who may have searched `_unattributed`; None: anybody."""
         if not self._unattributed:
             self._unattributed_authors = set()
+
+    def inherit(self, authored: Iterable[Authored]) -> None:
+        """Learn the authors of some of the `earlier` integers."""
+        for author, start, stop in authored:
+            for span in self._unattributed.remove(start, stop):
+                self.inherited.setdefault(author, IntervalSet()).add(*span)
+        if not self._unattributed:
+            self._unattributed_authors = set()
+
+    @property
+    def has_unattributed(self) -> bool:
+        return bool(self._unattributed)
 
     def add(self, author: NodeId, spans: Iterable[Span], hits: Sequence[int]) -> None:
         if self._entries >= SETTLED_ENTRIES_MAX:
@@ -55,6 +70,11 @@ class SettledWork:
             return True
         return any(is_caught(NodeId(name)) for name in self._unattributed_authors)
 
+    def take_inherited(self, is_caught: Callable[[NodeId], bool]) -> IntervalSet:
+        """Remove and return what caught authors have searched under earlier coordinators."""
+        caught = list(filter(is_caught, self.inherited))
+        return IntervalSet(span for author in caught for span in self.inherited.pop(author))
+
     def take_unattributed(self) -> IntervalSet:
         taken = self._unattributed
         self._unattributed, self._unattributed_authors = IntervalSet(), set()
@@ -64,11 +84,12 @@ class SettledWork:
         """Return all who may have searched any of these integers; None: anybody."""
         if self._unattributed_authors is None:
             return None
-        return {*self._unattributed_authors, *self.spans}
+        return {*self._unattributed_authors, *self.spans, *self.inherited}
 
     def remove(self, start: int, stop: int) -> None:
         """Forget integers that the job no longer wants."""
-        self._unattributed.remove(start, stop)
+        for spans in (self._unattributed, *self.inherited.values()):
+            spans.remove(start, stop)
         for spans in self.spans.values():
             self._entries -= len(spans)
             spans.remove(start, stop)
