@@ -3,6 +3,7 @@
 import hashlib
 import json
 import random
+import threading
 from pathlib import Path
 
 import pytest
@@ -112,6 +113,42 @@ def coordinator(environment, tmp_path_factory):
         coordinator = Coordinator(endpoint, own)
         with coordinator.trackers:
             yield coordinator
+
+
+def test_a_search_that_python_has_detached_stays_unread_until_its_hits_are_delivered(coordinator):
+    def is_kept():
+        return coordinator.trackers.ask(queries.WatchJob(job.id, 0)).line.is_kept
+
+    coordinator.trackers.tell(commands.AllowReopening())
+    with zlb.Grid(coordinator.endpoint, state_dir=coordinator.trackers.state_dir) as grid:
+        for read in zlb.Job.result, list:
+            job = grid.search("sha256", range(100), difficulty=0, until="all", detach=True)
+            assert f"zlb-{job.id}" not in [thread.name for thread in threading.enumerate()]
+            coordinator.fail(job.id, [(0, 100)], [5], Status.COMPLETE, "")
+            assert not job.running() and job.progress().hits == 1
+            assert grid.job(job.id).outcome == "complete" and is_kept()
+            assert [hit.n for hit in read(job)] == [5] and not is_kept()
+        job = grid.search("sha256", range(100), difficulty=0, until="all", detach=True)
+        assert job.running()
+        job.cancel()
+        assert job.outcome == "cancelled"
+
+
+def test_a_retry_keeps_its_kernel_whatever_the_environment_says(coordinator):
+    job = coordinator.submit("-d", "30")
+    coordinator.fail(job, [(0, 100)])
+    answer = run_zlb(
+        ("retry", job, "--tracker", coordinator.endpoint), coordinator.environment | {"ZLB_ALGO": "md5"}
+    )
+    assert answer.code == 0 and coordinator.describe(job).kernel == "sha256", answer.err
+    coordinator.trackers.cancel(job)
+
+
+def test_a_refusal_is_no_longer_shown_once_that_machine_has_delivered(coordinator):
+    job = coordinator.submit("-d", "30")
+    warnings = "no functions run on ann: too old", "no functions run on bob: too old", "bob: slow"
+    coordinator.fail(job, [(0, 100)], warnings=warnings, credit=(("bob", 100),))
+    assert coordinator.zlb("status", job, "--json").events[0]["warnings"] == [warnings[0], warnings[2]]
 
 
 @pytest.mark.parametrize("seed", range(len(PUZZLES)))

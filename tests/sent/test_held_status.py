@@ -8,16 +8,19 @@ import pytest
 
 from zlb.api.catalog.handles import describe_note
 from zlb.api.catalog.tracked_handles import HeldHandle
+from zlb.core.errors import ZlbError
 from zlb.core.events import JobEnded
 from zlb.core.grid_errors import Unreachable
 from zlb.protocols.jobs.life import JobControl
 from zlb.protocols.tracker.commands import Denied
 from zlb.protocols.tracker.queries import JobView, ResumeJob
-from zlb.search.job import Job, allow_retry
+from zlb.search.job import Job, Keeping, allow_retry
 from zlb.search.search_notes import SearchNote
 from zlb.search.tracked_search import fetch_progress
+from zlb.sent.held.keeper import SearchKeeper
 from zlb.sent.held.runner import HeldRunner
 from zlb.tracker.tracker_client import TrackersRefuse
+from zlb.wire.capabilities import CURRENT
 
 ENTRY = describe_note(SearchNote("j-1", "", "sent:puzzle", 100, 0, ("ipc://t",)))
 
@@ -35,7 +38,7 @@ def test_a_job_that_is_retried_before_its_end_has_arrived_is_followed_again():
         is_retried.wait()
         return JobEnded("j-1", statuses.pop(0), "", 0, 0, 0, 0, 0, ())
 
-    job = allow_retry(Job("j-1", 1, run, True, kept_at=MagicMock()), lambda *_: None)
+    job = allow_retry(Job("j-1", 1, run, True, keeping=Keeping(MagicMock())), lambda *_: None)
     job.retry()
     is_retried.set()
     assert job.result(60) == []
@@ -59,3 +62,25 @@ def test_progress_is_read_again_if_the_coordinator_has_just_changed():
     progress = fetch_progress(MagicMock(ask=MagicMock(side_effect=answers)), MagicMock(rolled=None))
     assert progress.done == ((0, 10),)
     assert not progress.has_all_hits, "a checkpoint file of it would lack its three hits"
+
+
+@pytest.mark.parametrize(
+    ("python", "state", "need"),
+    [
+        ("3.11", "running", "no longer supports"),
+        ("3.99", "failed", "stored by Python 3.99"),
+        ("3.99", "running", ""),
+        (CURRENT.python, "failed", ""),
+    ],
+)
+def test_a_kernel_of_another_python_must_be_given_again(monkeypatch, tmp_path, python, state, need):
+    monkeypatch.setattr(SearchKeeper, "_read_record", lambda self: MagicMock(keeper=""))
+    monkeypatch.setattr(SearchKeeper, "_locate", lambda self: MagicMock())
+    monkeypatch.setattr("zlb.jobs.stored.map_files.read_plan", lambda *_: MagicMock(python=python))
+    keeper = SearchKeeper("j-1", "r-222222", tmp_path, MagicMock())
+    why = keeper.explain_need_of_kernel(MagicMock(state=state))
+    assert need in why if need else not why
+    if python == "3.11":
+        trackers = MagicMock(ask=lambda query: JobView(ENTRY.line, "all", 0, ()))
+        with pytest.raises(ZlbError, match="--algo FILE"):
+            HeldHandle("j-1", (), lambda _: trackers, MagicMock(), True, keeper).retry()

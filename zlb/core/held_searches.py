@@ -49,3 +49,14 @@ def find_held_search(node: str) -> str:
     """Return the search whose holder a node is; empty for any other node."""
     named = _HOLDER.fullmatch(node.rpartition(".")[2])
     return named[1] if named else ""
+
+
+NO_FUNCTIONS = "no functions run on "
+"""Begins the warning about a peer that has refused. Trackers store it, so it must never change."""
+
+
+def find_refusing_node(warning: str) -> str:
+    """Return the peer that such a warning names; empty for any other warning."""
+    if not warning.startswith(NO_FUNCTIONS):
+        return ""
+    return warning.removeprefix(NO_FUNCTIONS).partition(": ")[0]

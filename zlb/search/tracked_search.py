@@ -193,6 +193,8 @@ class TrackedSearch(OpenSearch):
         """Why following stopped before the job ended: `INTERRUPTED` or `TIMEOUT`."""
         self.line: JobLine | None = None
         """The result of the last poll."""
+        self.marks_read = True
+        """Whether following it to its end counts as reading its hits. If not, call `mark_read` once they are read."""
         self._job = request.job.id
         self._ask_keeper = ask_keeper
         self._notes = SearchNotes(request.target.state_dir)
@@ -351,9 +353,8 @@ class TrackedSearch(OpenSearch):
             raise ZlbError(f"{why}: see zlb result {self._job}", ExitCode.FAILED)
         credit = self.trackers.ask(ListCredit((self._job,)))
         warn_of_banned_work(self.request, [peer.node for peer in credit if peer.node not in self._accused])
-        self._notes.mark_read(self._job)
-        if line.is_kept and line.status is not Status.FAILED:
-            self.trackers.tell(MarkRead(self._job, line.epoch))
+        if self.marks_read:
+            self.mark_read()
         ended = _describe_end(line, credit)
         if self._has_new_kernel:
             ended = ended._replace(by_earlier_kernels=fetch_earlier_ranges(self.trackers, self._job))
@@ -361,6 +362,22 @@ class TrackedSearch(OpenSearch):
         if why and claims_coverage(line.status, self.request.job.rule):
             return ended._replace(status="failed", detail=why)
         return ended
+
+    def mark_read(self) -> None:
+        """Let a search that was seen to end be evicted in its turn. It may be closed by now. Raise `ZlbError`."""
+        line = self.line
+        if line is None or line.status in OPEN:
+            return
+        self._notes.mark_read(self._job)
+        if not line.is_kept or line.status is Status.FAILED:
+            return
+        command = MarkRead(self._job, line.epoch)
+        if self.marks_read:
+            self.trackers.tell(command)
+            return
+        target = self.request.target
+        with tracker_client.Trackers(target.trackers, state_dir=target.state_dir) as trackers:
+            trackers.tell(command)
 
     def fetch_checkpoint(self) -> SearchCheckpoint:
         self._following.close()  # the timeout applied only while the job was open

@@ -14,6 +14,8 @@ from msgspec.structs import replace
 from zlb.api.catalog.handles import POLL_S, JobDetails, JobHandle, has_passed
 from zlb.api.catalog.listing import CatalogEntry, Kind, find_search_kind
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
+from zlb.core.held_searches import find_refusing_node
+from zlb.core.ids import find_machine
 from zlb.core.job_summary import JobAction
 from zlb.core.limits import HITS_PER_JOB_MAX
 from zlb.protocols.tracker import commands, queries
@@ -96,13 +98,24 @@ class TrackedHandle(JobHandle):
             line = replace(line, done=0)
             if claims_coverage(line.status, request.job.rule):
                 line = replace(line, status=Status.FAILED, detail=why)
-        details = JobDetails(self._describe(line), request, view.line.may_reopen, warnings=view.warnings)
+        warnings = self._drop_outdated(view.warnings)
+        details = JobDetails(self._describe(line), request, view.line.may_reopen, warnings=warnings)
         if view.has_new_kernel:
             details = details._replace(by_earlier_kernels=fetch_earlier_ranges(self.connect(), self.job))
         details = self.identify(request.job.kernel)._add_state(details)
         if line.status in FINISHED:
             return details
         return details._replace(progress=fetch_progress(self.connect(), request))
+
+    def _drop_outdated(self, warnings: tuple[str, ...]) -> tuple[str, ...]:
+        """Leave out that a machine runs no functions if it has delivered results."""
+        refusing = {text: node for text in warnings if (node := find_refusing_node(text))}
+        if not refusing:
+            return warnings
+        credit = self.connect().ask(queries.ListCredit((self.job,)))
+        delivering = {find_machine(line.node) for line in credit}
+        outdated = {text for text, node in refusing.items() if find_machine(node) in delivering}
+        return tuple(text for text in warnings if text not in outdated)
 
     def _add_remedy(self, error: ZlbError) -> ZlbError:
         """Say how a search goes on whose trackers do not answer for it."""
@@ -243,7 +256,10 @@ class HeldHandle(TrackedHandle):
         if line.status in FINISHED:
             return False
         keeper = self._keeper.for_folder(line.folder)
-        if line.may_reopen and (why := keeper.explain_need_of_kernel(keeper.read_summary())):
+        why = keeper.explain_old_python()
+        if line.may_reopen:
+            why = why or keeper.explain_need_of_kernel(keeper.read_summary())
+        if why:
             raise self._ask_for_kernel(ZlbError(f"{self.job} cannot be retried: {why}", ExitCode.FAILED))
         if line.status not in OPEN and not reopen_search(self.connect(), line):
             return False

@@ -16,6 +16,7 @@ from zlb.core import endpoints as endpoint_syntax
 from zlb.core import humanize
 from zlb.core.errors import NobodyAnswers
 from zlb.core.grid_errors import Refused
+from zlb.core.held_searches import NO_FUNCTIONS
 from zlb.core.ids import Endpoint, NodeId
 from zlb.green_threads import sleep
 from zlb.nodes.call_submitter import IDLE_IN_PROJECT, IDLE_VOLUNTEER
@@ -102,7 +103,7 @@ class PeerAnswers:
                 continue
             if kind not in self._warned:
                 self._warned.add(kind)
-                log.warning("no functions run on %s", refusal.describe())
+                log.warning("%s%s", NO_FUNCTIONS, refusal.describe())
 
     # -- in the program's threads
 

@@ -273,8 +273,8 @@ def _show_hits(
     """Follow the summary of a search that has ended early with the command that continues it."""
     from zlb.protocols.tracker.commands import ENDED_EARLY
 
-    followed = search.identify(request.job.kernel).open_search(request)
-    code = show(followed, output)
+    with search.identify(request.job.kernel).open_search(request) as followed:
+        code = show(followed, output)
     if followed.line and followed.line.status in ENDED_EARLY and not output.quiet:
         from zlb.cli.output.continuation import describe_continuation
 

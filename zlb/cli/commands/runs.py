@@ -90,6 +90,7 @@ def logs(job: str | None, failed: bool, follow: bool, tracker: tuple[Endpoint, .
     "--algo",
     heading="What",
     metavar="FILE.py|NAME",
+    allow_from_autoenv=False,  # ZLB_ALGO is the default of new searches
     help="Continue a search with this kernel: a corrected one, or one for a new keeper. Finished ranges still count.",
 )
 @shared.tracker_question_options(AT, "The job as a JSON object.")

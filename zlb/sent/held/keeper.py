@@ -28,6 +28,7 @@ from zlb.protocols.membership.permissions import Operation, permits
 from zlb.protocols.tracker.commands import OPEN
 from zlb.protocols.tracker.job_state import SILENT_KEEPER, State, decide_state
 from zlb.protocols.tracker.queries import JobLine, WatchJob
+from zlb.wire.capabilities import CURRENT, explain_old_python
 from zlb.wire.job_grant import JobGrant
 from zlb.wire.job_messages import NO_SUCH_JOB, ControlRun, JobReply, ListRuns
 
@@ -115,6 +116,12 @@ class SearchKeeper:
         """Return why this machine cannot continue the search with the stored kernel; empty if it can."""
         if summary is None:
             return "its keeper does not answer, or no longer has the kernel"
+        if why := self.explain_old_python():
+            return why
+        if summary.state == "failed" and (python := self._find_former_python()):
+            return (
+                f"its kernel was stored by Python {python}, and its keeper has failed under {CURRENT.python}"
+            )
         if self.find_folder():
             return ""
         grid = find_grid(self._state_dir)
@@ -122,6 +129,26 @@ class SearchKeeper:
         if may_control and not summary.grant_ends_wall_ns:
             return ""
         return f"only its submitter ({humanize.text(summary.submitter)}) can start the stored kernel again"
+
+    def explain_old_python(self) -> str:
+        """Return why no peer can run the kernel that this machine keeps; empty if that is not known."""
+        python = self._find_former_python()
+        if not explain_old_python(python):
+            return ""
+        return f"its kernel was stored by Python {python}, which zlb no longer supports"
+
+    def _find_former_python(self) -> str:
+        """Return the Python of a kernel that this machine keeps, unless that is this process's."""
+        from zlb.jobs.stored.map_files import read_plan
+
+        record = self._read_record()
+        if record is None or record.keeper:
+            return ""
+        try:
+            python = read_plan(self._locate().path, record.store_format).python
+        except FileNotFoundError:
+            return ""
+        return "" if python == CURRENT.python else python
 
     def order(self, action: JobAction, grant: JobGrant | None = None) -> None:
         """Raise `Unreachable` if no peer has the folder.
