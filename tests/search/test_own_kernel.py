@@ -221,14 +221,15 @@ def test_an_option_that_is_also_a_parameter_is_refused(state_dir, option, value)
         grid.search(kernel, range(9), **{option: value})
 
 
-def test_an_exception_while_a_hit_is_confirmed_fails_the_search(state_dir):
-    seen = []
+def test_an_exception_while_a_hit_is_confirmed_fails_the_search(state_dir, tmp_path):
+    mark = tmp_path / "seen"
 
     @zlb.kernel
     def moody(n: int) -> bool:
         if n == 77:
-            seen.append(n)
-            return 1 // (2 - len(seen))
+            is_first = not mark.exists()
+            mark.touch()
+            return 1 // is_first
         return False
 
     with zlb.Grid(1, state_dir=state_dir) as grid, pytest.raises(zlb.JobFailed) as raised:

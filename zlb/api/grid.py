@@ -635,9 +635,10 @@ class Grid(Executor):
         if not request.has_users_kernel:
             return self._allow_retry(start_job(request, Job))
         from zlb.calls.packing.kernel_snapshots import take_snapshot
+        from zlb.search.kernel_order import keep_order
 
         assert request.kernel is not None
-        request = adopt_snapshot(request, take_snapshot(request.kernel))
+        request = keep_order(adopt_snapshot(request, take_snapshot(request.kernel)))
         request = request._replace(open_calls=partial(self._open_kernel_calls, rules))
         return self._allow_retry(
             start_job(request, Job) if isinstance(kernel, str) else start_kernel_job(request)
@@ -646,8 +647,10 @@ class Grid(Executor):
     def _search_detached(self, request: SearchRequest, options: Options, is_by_name: bool) -> Job:
         from zlb.api.kernel_machines import open_grid_submission
         from zlb.search.grid_search import name_kernel_file, start_detached_job
+        from zlb.search.kernel_order import refuse_order
         from zlb.search.start import open_search
 
+        refuse_order(request.kernel, "be detached", request.job.rule)
         if is_by_name or not request.has_users_kernel:
             return start_detached_job(request, open_search)
         if self._project is not None:

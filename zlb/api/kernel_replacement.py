@@ -13,6 +13,7 @@ from zlb.kernels import Kernel
 from zlb.kernels.versions import explain_unnameable, identify_version
 from zlb.protocols.tracker.commands import FINISHED, NewKernel
 from zlb.protocols.tracker.job_state import State
+from zlb.search.kernel_order import refuse_order
 from zlb.search.reopening import reopen_search
 from zlb.search.request import SearchRequest
 from zlb.wire import values
@@ -42,6 +43,7 @@ def retry_with_kernel(search: TrackedHandle, kernel: Kernel, file: str, plan_cal
         raise ValueError(f"{search.job} has no kernel of yours to replace")
     params = values.unpack(request.job.params)
     kernel.validate(params, list(request.job.spans))
+    refuse_order(kernel, "continue a search at the trackers", request.job.rule)
     if entry.kind is not Kind.HELD_SEARCH:
         new = _describe_installed(request, kernel)
         is_changed = new.version != request.options.kernel_version

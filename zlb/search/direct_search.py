@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 CALL_SLICE_NS = 500 * MS
 """The length of a slice that is a call on an engine or a peer, which may have 10 ms of overhead."""
 MAY_VARY = (
-    "A kernel's result must depend only on its arguments: seed random with n, keep no state between calls, "
+    "A kernel's result must depend only on its arguments: seed random with n, keep no state in files or libraries, "
     "and change no global during the search"
 )
 

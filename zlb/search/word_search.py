@@ -256,7 +256,9 @@ def _pack_kernel(kernel: WordKernel) -> Any:
     if kernel.name in OWN:
         return kernel
     from zlb.calls.packing.kernel_snapshots import take_snapshot
+    from zlb.search.kernel_order import refuse_order
 
+    refuse_order(kernel, "search a word list")
     snapshot = take_snapshot(kernel)
     if snapshot.tie:
         raise ValueError(f"worker processes cannot search words with {kernel.name}, because {snapshot.tie}")

@@ -13,6 +13,7 @@ from functools import partial
 from tests.compat.releases import PREVIOUS
 from tests.modes.choices import choice, draw_valid, flag, list_changes, list_resets
 from tests.modes.grids import Shape
+from tests.modes.kernels.carried_states import CARRIED, INDEPENDENT, write_stateful_kernel
 from tests.modes.kernels.kernel_states import QUIRKS, ROUTES, SETTINGS, write_kernel
 from tests.modes.machines import Lab
 from tests.modes.outcomes import Difference
@@ -49,6 +50,23 @@ with zlb.Grid(**grid_options) as grid:
             found = str(error)
         print(json.dumps([wanted, found]))
 """
+STATEFUL_PROGRAM = """
+import json, os, sys
+
+numbers = range(6000)
+reading, writing = os.pipe()
+if not os.fork():  # the loop must not change the state with which the search begins
+    os.write(writing, json.dumps([n for n in numbers if puzzle(n)]).encode())
+    os._exit(0)
+os.close(writing)
+wanted = json.load(open(reading))
+with zlb.Grid(**json.loads(sys.argv[1])[2]) as grid:
+    try:
+        found = sorted(hit.n for hit in grid.search(puzzle, numbers, until="all").result())
+    except (TypeError, ValueError, zlb.JobFailed) as error:
+        found = str(error)
+print(json.dumps([wanted, found]))
+"""
 
 
 @dataclass(frozen=True)
@@ -68,6 +86,8 @@ class ChangingSearch:
     is_changed: bool = flag(0.7)
     """Whether the setting changes as soon as a search has begun."""
     is_by_name: bool = flag(0.4)
+    state: str = choice("", *CARRIED, *INDEPENDENT, rate=0.5)
+    """If set, the kernel is this one of `carried_states.py` instead."""
 
     @property
     def servers(self) -> tuple:
@@ -86,6 +106,8 @@ class ChangingSearch:
             return False
         if self.is_changed and self.has_checkpoint:
             return False
+        if self.state and (self.fault or self.is_changed):
+            return False
         return self.is_installed or not self.is_by_name
 
     def list_simplifications(self) -> Iterator[Callable[[ChangingSearch], ChangingSearch]]:
@@ -101,16 +123,22 @@ class ChangingSearch:
         return cls(fields.pop(CHANGING), **fields)
 
     def write(self, value: int) -> str:
+        if self.state:
+            return f"{write_stateful_kernel(self.state)}change = None\n"
         return write_kernel(self.route, self.setting, self.quirk, value)
 
     def list_excuses(self) -> list[str]:
         """Return the patterns of the errors that may end a search."""
+        if self.state:
+            is_refused = self.state in CARRIED and self.place == "dask"
+            may_stay = self.state == "copied hash" and self.place != "local"
+            return ["reads `state"] * is_refused + [STAYS] * may_stay
         setting, quirk = SETTINGS[self.setting], QUIRKS[self.quirk]
         is_copied = quirk.is_copied and not setting.may_fail
         excuses = []
         if self.is_changed and not is_copied:
             excuses.append("changed during the search")
-        if self.place != "local" and (quirk.may_stay or self.setting == "hash object"):
+        if self.place != "local" and (quirk.may_stay or self.setting in ("hash object", "deep")):
             excuses.append(STAYS)
         if self.is_by_name:
             excuses += [STAYS, STALE]
@@ -175,7 +203,7 @@ class ChangingSearcher:
         if search.is_module or search.is_installed:
             lab.write(lab.project / "puzzle.py", source)
             source = "import zlb\nfrom puzzle import change, puzzle\n"
-        lab.write(lab.project / "main.py", source + PROGRAM)
+        lab.write(lab.project / "main.py", source + (STATEFUL_PROGRAM if search.state else PROGRAM))
         cluster = lab.grid if search.place == "dask" else None
         grid_options = {"engine": cluster.address} if cluster else {}
         options = {"checkpoint": "saved.checkpoint"} if search.has_checkpoint else {}

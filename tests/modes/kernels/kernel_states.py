@@ -141,6 +141,19 @@ SETTINGS = {
         "Key('a').find()",
         "BY_KEY[Key('a')] = v",
     ),
+    "deep": Setting(
+        "class Link:\n    def __init__(self, following):\n        self.following, self.rest = following, $v\n"
+        "LAST = Link(None)\nFIRST = functools.reduce(lambda chain, _: Link(chain), range(20_000), LAST)",
+        "FIRST.rest, LAST.rest",
+        "LAST.rest = v",
+        may_fail=True,
+    ),
+    "many objects": Setting(
+        "class Row:\n    def __init__(self, rest):\n        self.cells = [rest]\n"
+        "ROWS = [Row($v) for _ in range(3000)]\nLAST = ROWS[-1].cells",
+        "ROWS[n % 3000].cells, ROWS[-1].cells is LAST",
+        "ROWS[7].cells[0] = v",
+    ),
     "large": Setting(
         "HUGE = np.zeros(70 << 20, 'u1')\nHUGE[5] = $v", "int(HUGE[5])", "HUGE[5] = v", may_fail=True
     ),

@@ -7,11 +7,14 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from itertools import groupby
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from tests.modes.choices import choice, draw_valid, flag, list_changes, list_resets
 from tests.modes.kernels.programs import DrawnKernel, draw_kernel
 from tests.modes.kernels.texts import TEXT_PARAMETERS
+from zlb.kernels.copies.carried_state import find_carried_state
 
 WHOLE = "whole"
 WHOLE_PERIOD = 50
@@ -167,7 +170,7 @@ class WholeSearch:
         numbers = [n for span in drawn.spans for n in range(*span)]
         expected = _call_plainly(afresh, numbers)
         is_stateless = all(_call_plainly(drawn, order) == expected for order in (numbers, numbers[::-1]))
-        return drawn if is_stateless else afresh
+        return drawn if is_stateless and not _needs_order(drawn.source) else afresh
 
     @cached_property
     def kernel(self) -> DrawnKernel:
@@ -237,6 +240,16 @@ def draw_whole_search(seed: int, without: Sequence[str] = ()) -> WholeSearch:
 
 def prepend(source: str, lines: str) -> str:
     return re.sub(r"def puzzle\(.*\n", lambda head: head[0] + lines, source)
+
+
+def _needs_order(source: str) -> bool:
+    """Return whether zlb refuses other machines, as it does if a store may matter that happens not to."""
+    with TemporaryDirectory() as folder:
+        path = Path(folder, "puzzle.py")
+        path.write_text(source)
+        names = {"__name__": "puzzle"}
+        exec(compile(source, path, "exec"), names)
+        return bool(find_carried_state(names["puzzle"], "puzzle".__eq__))
 
 
 def _call_plainly(kernel: DrawnKernel, numbers: list[int]) -> dict[int, str | None]:

@@ -39,7 +39,7 @@ SILENT_LOOKUPS = "__subclasses__", "__globals__"
 
 
 def take_snapshot(kernel: Kernel) -> KernelSnapshot:
-    is_own = _choose_own_modules(kernel)
+    is_own = choose_own_modules(kernel)
     pickler = KernelPickler(is_own)
 
     def leave_uncopied(why: str, tie: str) -> KernelSnapshot:
@@ -118,7 +118,7 @@ def _explain_tie_without_copy(pickler: KernelPickler, why: str) -> str:
     return explain_tie(functions, is_copied=False) or explain_addresses(functions, pickler.anonymous)
 
 
-def _choose_own_modules(kernel: Kernel) -> Callable[[str], bool]:
+def choose_own_modules(kernel: Kernel) -> Callable[[str], bool]:
     """Return the test for a module whose code and variables are copied."""
     file = getattr(sys.modules.get(kernel.__module__), "__file__", None)
     installed = find_user_modules(kernel).texts if file and is_installed(file) else {}

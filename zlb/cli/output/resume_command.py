@@ -58,7 +58,7 @@ def describe_resumption(
     changes: dict[str, object] = {}
     if checkpoint.path is not None and not may_edit_kernel:
         return f"to continue: {_rebuild_command(ctx, changes)}"
-    if not remaining:
+    if not remaining or checkpoint.is_ordered:
         return ""
     # A word list has no --range. With rolled versions, it means nonces rather than the job's integers.
     needs_file = ctx.params["words"] is not None or ctx.params["roll_version"] is not None

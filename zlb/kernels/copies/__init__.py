@@ -14,6 +14,11 @@ hits load that one copy. `calls/packing/kernel_snapshots.py` makes it, and decid
     changed_libraries.py  another: a library's function that the program has replaced
     library_marks.py      refuses a process whose libraries have other constants or aliases
     change_watch.py       notices a change to what was not copied
+    carried_state.py      finds a kernel whose integers depend on each other, so that they must run in order
+    abstract_values.py    what it knows of values
+    kernel_memory.py      what it knows of stores
+    kernel_syntax.py      what it knows of syntax
+    library_effects.py    what it knows of libraries
 """
 
 TOO_OLD = "zlb is too old to search with a kernel that is sent: upgrade zlb there"

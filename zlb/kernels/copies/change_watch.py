@@ -77,7 +77,7 @@ class ChangeWatch:
         assigned = {
             step.argval for code in codes for step in dis.get_instructions(code) if step.opname in ASSIGNMENTS
         }
-        written = assigned.union(*map(_list_mutated, codes))
+        written = assigned.union(*map(list_mutated, codes))
         stores_items = any(
             step.opname in ITEM_STORES for code in codes for step in dis.get_instructions(code)
         )
@@ -129,7 +129,7 @@ def _has_other_result(cached: object, old: Mapping[object, object]) -> bool:
     return any(digests.digest(old[key]) != digests.digest(now[key]) for key in replaced)
 
 
-def _list_mutated(code: CodeType) -> Iterator[str]:
+def list_mutated(code: CodeType) -> Iterator[str]:
     """Yield the variables and attributes whose items the code changes. Of a literal key, only that is yielded."""
     steps = list(dis.get_instructions(code))
     for at, (step, following) in enumerate(pairwise(steps)):

@@ -1,0 +1,300 @@
+"""Kernels that store something outside their call: those whose hits depend on earlier integers, and the others.
+
+Each is a setup and the body of `puzzle(n)`. The variable that carries the state is named `state`, or begins so.
+"""
+
+from textwrap import dedent, indent
+
+HEAD = (
+    "import collections, contextlib, copy, dataclasses, functools, hashlib, heapq, itertools, json, logging\n"
+)
+HEAD += "import random, struct, types\nimport numpy as np\nimport zlb\n"
+BOX = "class Box:\n    def __init__(self):\n        self.x, self.rows = 0, [[1]]\n"
+TALLY = "class Tally:\n    def __init__(self):\n        self.total = 0\n"
+TALLY += "    def add(self, n):\n        self.total += n\n        return self.total\n"
+SEEN = "r = n * n % 97\nis_new = r not in state\n"
+CARRIED = {
+    "count": ("state = 0", "global state\nif n % 3 == 0:\n    state += 1\n    return state == 80"),
+    "sum": ("state = 0.0", "global state\nstate = state + n\nreturn state % 11 == 0"),
+    "record": (
+        "state = 0",
+        "global state\nif n * n % 997 > state:\n    state = n * n % 997\n    return True",
+    ),
+    "previous": ("state = 0", "global state\ngap, state = n * n % 13 - state, n * n % 13\nreturn gap == 1"),
+    "stored sometimes": ("state = 0", "global state\nif n % 5 == 0:\n    state = n\nreturn state % 7 == 3"),
+    "stored in a loop": (
+        "state = 0",
+        "global state\nfor i in range(n % 2):\n    state = n\nreturn state % 7 == 3",
+    ),
+    "stored after and": (f"{BOX}state = Box()", "n % 2 and setattr(state, 'x', n)\nreturn state.x % 7 == 3"),
+    "early return": (
+        "state = 0\ndef put(n):\n    global state\n    if n % 2:\n        return\n    state = n",
+        "put(n)\nreturn state % 7 == 3",
+    ),
+    "through a store": (
+        "state = last = 0",
+        "global state, last\nstate += 1\nlast = state\nreturn last % 9 == 0",
+    ),
+    "break": (
+        "state = 0",
+        "global state\nstate += 1\nfor i in range(9):\n    if i > state % 9:\n        break\n"
+        "    n += 1\nreturn n % 7 == 0",
+    ),
+    "while": ("state = 0", "global state\nwhile state < n // 9:\n    state += 1\n    n = -1\nreturn n < 0"),
+    "match": ("state = 0", "global state\nstate += 1\nmatch state % 9:\n    case 0:\n        return True"),
+    "cell": (
+        "def make():\n    state = 0\n    def step():\n        nonlocal state\n        state += 1\n"
+        "        return state\n"
+        "    return step\nstep = make()",
+        "return step() % 9 == 0",
+    ),
+    "set": ("state = set()", f"{SEEN}state.add(r)\nreturn is_new"),
+    "set in place": ("state = set()", f"{SEEN}alias = state\nalias |= {{r}}\nreturn is_new"),
+    "bound method": ("state = set()\nstate_add = state.add", f"{SEEN}state_add(r)\nreturn is_new"),
+    "list": ("state = []", "state.append(n)\nreturn len(state) % 9 == 0"),
+    "last item": ("state = [0]", "former = state[0]\nstate[-1] = n * n\nreturn former % 7 == 1"),
+    "dict": ("state = {}", f"{SEEN}state[r] = n\nreturn is_new"),
+    "key": ("state = {'n': 0}", "state['n'] += 1\nreturn state.get('n') % 9 == 0"),
+    "setdefault": ("state = {}", "return state.setdefault(n * n % 97, n) == n"),
+    "groups": (
+        "state = collections.defaultdict(list)",
+        "state[n % 7].append(n)\nreturn len(state[n % 7]) == 5",
+    ),
+    "KeyError": (
+        "state = {}",
+        "try:\n    state[n * n % 97]\nexcept KeyError:\n    state[n * n % 97] = 1\n    return True",
+    ),
+    "suppress": (
+        "state = {}",
+        "with contextlib.suppress(KeyError):\n    state[n * n % 97]\n    return False\n"
+        "state[n * n % 97] = 1\nreturn True",
+    ),
+    "rows": ("state = [[0] for _ in range(99)]", "state[n % 99][0] += 1\nreturn state[0][0] == 2"),
+    "loop over rows": (
+        "state = [[0], [1]]",
+        "for i, row in enumerate(state):\n    row[0] += i\nreturn state[1][0] % 9 == 0",
+    ),
+    "array": (
+        "state = np.zeros((3, 3), int)",
+        "row = state[n % 3]\nrow[1] += 1\nreturn int(state.sum()) % 9 == 0",
+    ),
+    "view": (
+        "raw = bytearray(8)\nstate = memoryview(raw).cast('I')",
+        "state[0] += 1\nreturn raw[0] % 9 == 0",
+    ),
+    "row in place": (
+        "state = [[] for _ in range(99)]",
+        "row = state[n % 99]\nrow += [n]\nreturn len(state[0]) == 2",
+    ),
+    "array in place": ("state = np.zeros(2, int)", "sums = state\nsums += n\nreturn int(state[0]) % 9 == 0"),
+    "window": (
+        "state = collections.deque(maxlen=3)",
+        "state.append(n)\nreturn sum(state) % 9 == 0 and state[0] < n",
+    ),
+    "Counter": ("state = collections.Counter()", "state[n % 7] += 1\nreturn state[n % 7] == 5"),
+    "pair": ("state = (0, 1)", "global state\na, b = state\nstate = b, (a + b) % 97\nreturn a % 9 == 0"),
+    "walrus": ("state = 0", "global state\nreturn (state := state + 1) % 9 == 0"),
+    "sieve": (
+        "state = []",
+        "if n < 2 or any(n % p == 0 for p in state):\n    return False\nstate.append(n)\nreturn True",
+    ),
+    "made at first": (
+        "state = None",
+        "global state\nif state is None:\n    state = [n]\nreturn n == state[0] + 5",
+    ),
+    "globals()": ("state = 0", "globals()['state'] += 1\nreturn state % 9 == 0"),
+    "getattr": (
+        f"{BOX}state = Box()",
+        "setattr(state, 'y', getattr(state, 'y', 0) + 1)\nreturn state.y % 9 == 0",
+    ),
+    "hasattr": (f"{BOX}state = Box()", "is_first = not hasattr(state, 'y')\nstate.y = 1\nreturn is_first"),
+    "callable": (f"{TALLY}Tally.__call__ = Tally.add\nstate = Tally()", "return state(n) % 9 == 0"),
+    "operator": (f"{TALLY}Tally.__add__ = Tally.add\nstate = Tally()", "return (state + n) % 9 == 0"),
+    "length": (
+        "state = []\nclass Size:\n    def __len__(self):\n        return len(state)\nsize = Size()",
+        "state.append(n)\nreturn len(size) % 9 == 0",
+    ),
+    "running generator": ("state = (i * i + 2 for i in itertools.count())", "return next(state) % 9 == 0"),
+    "context": (
+        "state = []\n@contextlib.contextmanager\ndef step():\n    state.append(1)\n    yield len(state)",
+        "with step() as size:\n    return size % 9 == 0",
+    ),
+    "unbound method": ("state = set()", f"{SEEN}set.add(state, r)\nreturn is_new"),
+    "own class of list": (
+        "class Log(list): pass\nstate = Log()",
+        "state.append(n)\nreturn len(state) % 9 == 0",
+    ),
+    "class's list": (
+        "class state:\n    rows = []\n    def add(self):\n        self.rows.append(1)\n        return len(self.rows)",
+        "return state().add() % 9 == 0",
+    ),
+    "store in a helper": (
+        "state = flag = 0\ndef mark():\n    global flag\n    flag = 1",
+        "global state, flag\nstate += 1\nflag = 0\nif state % 9 == 0:\n    mark()\nreturn flag",
+    ),
+    "local function": (
+        "state = 0",
+        "global state\nstate += 1\nflag = 0\ndef mark():\n    nonlocal flag\n    flag = 1\n"
+        "state % 9 or mark()\nreturn flag",
+    ),
+    "either object": (
+        f"{BOX}state, other = Box(), Box()",
+        "(state if n % 5 == 0 else other).x = n\nreturn state.x % 7 == 3",
+    ),
+    "a view's item": (
+        "state = np.zeros((2, 2), int)",
+        "if n % 5 == 0:\n    state.T[1] = n\nstate.flat[1] = 0\nreturn int(state.sum()) % 7 == 3",
+    ),
+    "heap": ("state = []", "heapq.heappush(state, -(n * n % 997))\nreturn state[0] == -(n * n % 997)"),
+    "attribute": (f"{BOX}state = Box()", "state.x += 1\nreturn state.x % 9 == 0"),
+    "nested": (f"{BOX}state = Box()", "state.rows[0].append(n)\nreturn len(str(vars(state))) % 9 == 0"),
+    "namespace": ("state = types.SimpleNamespace(x=0)", "state.x += 1\nreturn state.x % 9 == 0"),
+    "slots": (
+        "@dataclasses.dataclass(slots=True)\nclass Box:\n    x: int\nstate = Box(0)",
+        "state.x += 1\nreturn state.x % 9 == 0",
+    ),
+    "method": (f"{TALLY}state = Tally()", "return state.add(n) % 9 == 0"),
+    "one of many": (f"{TALLY}state = [Tally() for _ in range(99)]", "return state[n % 99].add(n) % 9 == 0"),
+    "inherited": (
+        f"{TALLY}class Twice(Tally):\n    def add(self, n):\n        return super().add(2 * n)\nstate = Twice()",
+        "return state.add(n) % 9 == 0",
+    ),
+    "property": (
+        "class Clock:\n    now = 0\n    @property\n    def tick(self):\n        self.now += 1\n"
+        "        return self.now\nstate = Clock()",
+        "return state.tick % 9 == 0",
+    ),
+    "class": (
+        "class state:\n    made = 0\n    def __init__(self):\n        state.made += 1",
+        "return state().made % 9 == 0",
+    ),
+    "held by a new object": (
+        "@dataclasses.dataclass\nclass Walk:\n    seen: list\nstate = []",
+        "Walk(state).seen.append(n)\nreturn len(state) % 9 == 0",
+    ),
+    "argument": (
+        "state = []\ndef push(rows, n):\n    rows.append(n)\n    return len(rows)",
+        "return push(n=n, rows=state) % 9 == 0",
+    ),
+    "default": (
+        "def push(n, state=[]):\n    state.append(n)\n    return len(state)",
+        "return push(n) % 9 == 0",
+    ),
+    "function's attribute": (
+        "def state():\n    state.calls += 1\n    return state.calls\nstate.calls = 0",
+        "return state() % 9 == 0",
+    ),
+    "table of functions": (
+        "state = []\nSTEPS = [lambda: state.append(1), lambda: len(state) % 9 == 0]",
+        "return STEPS[n % 2]()",
+    ),
+    "callback": (
+        "state = []",
+        "list(map(lambda i: state.append(i), [n]))\nreturn sum(1 for _ in state) % 9 == 0",
+    ),
+    "generator": (
+        "state = []\ndef sizes():\n    state.append(1)\n    yield len(state)",
+        "return sum(sizes()) % 9 == 0",
+    ),
+    "decorator": (
+        "state = []\ndef counted(f):\n    @functools.wraps(f)\n    def call(*args):\n        state.append(1)\n"
+        "        return f(*args)\n    return call\n@counted\ndef size(n):\n    return len(state)",
+        "return size(n) % 9 == 0",
+    ),
+    "iterator": ("state = itertools.count(5)", "return next(state) % 9 == 0"),
+    "random": ("state = random.Random(1)", "return state.random() < 0.1"),
+    "NumPy's random": ("state = np.random.default_rng(1)", "return bool(state.random() < 0.1)"),
+    "hash": ("state = hashlib.md5()", "state.update(b'x')\nreturn state.digest()[0] < 30"),
+    "no source": (
+        "state = 0\nexec('def step():\\n    global state\\n    state += 1\\n    return state')",
+        "return step() % 9 == 0",
+    ),
+}
+INDEPENDENT = {
+    "progress with the same helper": (
+        "tries = 0\nclass Block:\n    def __str__(self):\n        return str(self.x)\nblock = Block()",
+        "global tries\ntries += 1\nblock.x = n\nif tries % 10**9 == 0:\n    print(block)\nreturn len(str(block)) == 2",
+    ),
+    "update": ("BLOCK = {'data': 'a'}", "BLOCK.update(nonce=n)\nreturn len(str(BLOCK)) % 2"),
+    "counter in a try": (
+        "tries = 0",
+        "global tries\ntry:\n    tries += 1\n    return 7 % n == 1\nexcept ZeroDivisionError:\n    return False",
+    ),
+    "NumPy's generator": ("", "np.random.seed(n)\nreturn bool(np.random.rand() < 0.1)"),
+    "library's callback": ("", "random.seed(n)\nreturn sum(map(random.choice, [[0, 1], [2, 3]])) == 2"),
+    "library's add": ("import decimal\nEXACT = decimal.Context()", "return EXACT.add(n, 1) % 7 == 0"),
+    "recursion without source": (
+        "exec('def depth(n): return n and 1 + depth(n // 2)')",
+        "return depth(n) == 5",
+    ),
+    "counter": ("tries = 0", "global tries\ntries += 1\nreturn n % 7 == 0"),
+    "progress": (
+        "tries = 0",
+        "global tries\ntries += 1\nif tries % 10**9 == 0:\n    print(tries)\nreturn n % 7 == 0",
+    ),
+    "progress in a helper": (
+        "stats = {'tries': 0}\ndef tick():\n    stats['tries'] += 1\n    if stats['tries'] % 10**9:\n        return\n"
+        "    logging.info('%s', stats)",
+        "tick()\nreturn n % 7 == 0",
+    ),
+    "best so far": (
+        "best = 0",
+        "global best\nscore = n * n % 997\nif score > best:\n    best = score\nreturn score > 900",
+    ),
+    "output": ("FOUND = []", "if n % 7 == 0 and len(FOUND) < 9:\n    FOUND.append(n)\nreturn n % 7 == 0"),
+    "other key": ("RULES = {'tries': 0, 'step': 7}", "RULES['tries'] += 1\nreturn n % RULES['step'] == 0"),
+    "other attribute": (
+        f"{TALLY}tally = Tally()\ntally.step = 7",
+        "tally.add(n)\nreturn n % tally.step == 0",
+    ),
+    "cache": ("@functools.cache\ndef depth(n):\n    return n and 1 + depth(n // 2)", "return depth(n) == 5"),
+    "recursion": ("def depth(n):\n    return n and 1 + depth(n // 2)", "return depth(n) == 5"),
+    "field": (f"{BOX}box = Box()", "box.x = n\nbox.x += 1\nreturn len(json.dumps(box.__dict__)) % 2"),
+    "both branches": ("x = 0", "global x\nif n % 2:\n    x = n\nelse:\n    x = 1\nreturn x % 7 == 0"),
+    "after a return": ("x = 0", "global x\nif n % 2:\n    return False\nx = n\nreturn x % 7 == 0"),
+    "slice": (
+        "header = bytearray(8)",
+        "header[4:8] = n.to_bytes(4)\nreturn hashlib.md5(header).digest()[0] < 30",
+    ),
+    "pack_into": (
+        "header = bytearray(8)",
+        "struct.pack_into('<I', header, 4, n)\nreturn sum(header) % 7 == 0",
+    ),
+    "cleared": (
+        "seen = set()",
+        "seen.clear()\nfor digit in str(n):\n    seen.add(digit)\nreturn len(seen) == 2",
+    ),
+    "seeded": ("rng = random.Random()", "rng.seed(n)\nreturn rng.random() < 0.1"),
+    "module's generator": ("", "random.seed(n)\nreturn random.random() < 0.1"),
+    "copy": (
+        "BLOCK = {'nonce': 0, 'rows': [[1]]}",
+        "block = dict(BLOCK)\nblock['nonce'] += n\nreturn len(str(block)) % 2",
+    ),
+    "deep copy": (
+        "GRID = [[0], [1]]",
+        "grid = copy.deepcopy(GRID)\ngrid[0][0] += n\nreturn sum(map(sum, grid)) % 7 == 0",
+    ),
+    "copied rows": (
+        "GRID = [[0], [1]]",
+        "grid = [row[:] for row in GRID]\ngrid[0].append(n)\nreturn sum(grid[0]) % 7 == 0",
+    ),
+    "copied hash": (
+        "PREFIX = hashlib.md5(b'a')",
+        "h = PREFIX.copy()\nh.update(b'%d' % n)\nreturn h.digest()[0] < 30",
+    ),
+    "own object": (TALLY, "tally = Tally()\ntally.add(n)\nreturn tally.add(1) % 7 == 0"),
+    "own list": (
+        "ROWS = [[1], [2]]",
+        "rows = []\nrows.append(ROWS[n % 2])\nrows += [[n]]\nreturn len(rows[0]) + n == 9",
+    ),
+    "item of a table": (
+        "TABLE = np.arange(9).reshape(3, 3)",
+        "x = TABLE[n % 3][1]\nx += n\nreturn int(x) % 7 == 0",
+    ),
+    "shadowed": ("seen = []", "seen = [n]\nseen.append(1)\nreturn sum(seen) % 7 == 0"),
+}
+
+
+def write_stateful_kernel(name: str) -> str:
+    setup, body = (CARRIED | INDEPENDENT)[name]
+    return f"{HEAD}{dedent(setup)}\n\n@zlb.kernel\ndef puzzle(n: int):\n{indent(body, '    ')}\n"

@@ -1,0 +1,88 @@
+"""The stores and reads of one integer of a kernel, as `carried_state.py` follows them."""
+
+from collections.abc import Hashable
+
+from zlb.kernels.copies.abstract_values import (
+    ANY_KEY,
+    NOTHING,
+    Existing,
+    Made,
+    Origin,
+    Place,
+    Reach,
+    Value,
+    is_buffer,
+    join,
+    may_be_same,
+)
+
+
+class KernelMemory:
+    """All that a kernel may store anywhere, and what the present integer is sure to have stored so far."""
+
+    def __init__(self) -> None:
+        self.reach = Reach()
+        self.stored: frozenset[Place] = frozenset()
+        """On every path to the present statement. What such a place held before does not matter."""
+        self.has_grown = False
+        """Set when something new is learned, so that earlier statements must be followed again."""
+        self._written: dict[Place, Value] = {}
+        """The places of existing objects."""
+        self._made: dict[Made, dict[Hashable, Value]] = {}
+        """The contents of the kernel's own objects, by key."""
+
+    def grow[K](self, values: dict[K, Value], key: K, value: Value) -> None:
+        joined = join([values.get(key, NOTHING), value])
+        self.has_grown |= values.get(key) != joined
+        values[key] = joined
+
+    def write(self, place: Place, value: Value, is_sure: bool = False) -> None:
+        """If it `is_sure`, this replaces what the place held: with `ANY_KEY`, all that its owner held."""
+        if isinstance(place.owner, Made):
+            self.grow(self._made.setdefault(place.owner, {}), place.key, value)
+            return
+        self.grow(self._written, place, value)
+        if is_sure and not place.owner.is_deep:
+            self.stored |= {place}
+
+    def is_stored(self, place: Place) -> bool:
+        return place in self.stored or Place(place.owner, ANY_KEY) in self.stored
+
+    def read(self, place: Place) -> Value:
+        """Return what the kernel may have stored there. It depends on the stores of earlier integers."""
+        owner, key = place
+        if isinstance(owner, Made):
+            contents = self._made.get(owner, {})
+            return join(value for other, value in contents.items() if may_be_same(key, other))
+        found = [one for one in self._written if self._may_overlap(place, one)]
+        value = join(self._written[one] for one in found)
+        if key != ANY_KEY and self.is_stored(place):
+            return value
+        return value.depending_on(Value(sources=frozenset(one for one in found if not self.is_stored(one))))
+
+    def read_whole(self, value: Value) -> Value:
+        """Return a number or a text that is computed from all that `value` holds."""
+        parts = [value]
+        seen = set[Origin]()
+        for part in parts:  # which grows
+            for origin in part.origins - seen:
+                seen.add(origin)
+                if isinstance(origin, Made):
+                    parts.append(self.read(Place(origin, ANY_KEY)))
+                elif isinstance(origin, Existing):
+                    whole = Existing.of(origin.value, origin.name, is_deep=True)
+                    parts.append(self.read(Place(whole, ANY_KEY)))
+        return Value.of(None).depending_on(*parts)
+
+    def _may_overlap(self, read: Place, written: Place) -> bool:
+        first, second = read.owner, written.owner
+        assert isinstance(first, Existing) and isinstance(second, Existing)
+        if first.address != second.address and is_buffer(first.value) and is_buffer(second.value):
+            return self.reach.holds(first, second)  # two views number their items differently
+        if not may_be_same(read.key, written.key):
+            return False
+        if first.address == second.address:
+            return True
+        if first.is_deep and self.reach.holds(first, second):
+            return True
+        return second.is_deep and self.reach.holds(second, first)
