@@ -152,7 +152,7 @@ SETTINGS = {
         "class Row:\n    def __init__(self, rest):\n        self.cells = [rest]\n"
         "ROWS = [Row($v) for _ in range(3000)]\nLAST = ROWS[-1].cells",
         "ROWS[n % 3000].cells, ROWS[-1].cells is LAST",
-        "ROWS[7].cells[0] = v",
+        "for row in ROWS: row.cells[0] = v",
     ),
     "large": Setting(
         "HUGE = np.zeros(70 << 20, 'u1')\nHUGE[5] = $v", "int(HUGE[5])", "HUGE[5] = v", may_fail=True

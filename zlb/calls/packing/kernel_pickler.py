@@ -9,13 +9,16 @@ from __future__ import annotations
 import copyreg
 import gc
 import io
+import operator
 import pickle
 import sys
 from abc import ABCMeta
+from array import array
 from collections import Counter
 from collections.abc import Callable
 from enum import Enum, EnumType
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import compress
 from operator import itemgetter
 from types import (
     BuiltinFunctionType,
@@ -38,10 +41,12 @@ from zlb.calls.packing.deferred_values import read_annotations
 from zlb.calls.packing.process_state import reduce_singleton, refer
 from zlb.calls.program.common.snapshots import CachedFunction
 from zlb.kernels.copies import rebuilding
+from zlb.kernels.copies.abstract_values import select_kinds
 from zlb.kernels.copies.buffers import group_buffers, is_buffer
 from zlb.kernels.copies.change_watch import MUTATORS
 from zlb.kernels.copies.filled_caches import fill_caches, make_fillable, read_entries
 from zlb.kernels.copies.kernel_copy import KernelCopy, Slot, make_id
+from zlb.kernels.copies.plain_tables import find_plain_table
 from zlb.kernels.copies.process_ties import read_names
 from zlb.kernels.copies.stand_ins import keep_reprs, make_set
 from zlb.kernels.functions.user_function import UserFunction
@@ -88,7 +93,11 @@ class _Set:
         return make_set, (type(self._original), list(self._original))
 
 
-class KernelPickler(pickle.Pickler):
+class _BarePickler(pickle.Pickler):
+    """What a `KernelPickler` becomes while its hooks are off. It keeps its memo."""
+
+
+class KernelPickler(_BarePickler):
     """Copies one kernel, and notes what it meets. It goes on after an obstacle, so that the notes are complete."""
 
     def __init__(self, is_own: Callable[[str], bool]) -> None:
@@ -119,6 +128,10 @@ class KernelPickler(pickle.Pickler):
         """Those of objects or of a subclass, each of which NumPy pickles with its own memory."""
         self._stand_ins: dict[int, tuple[object, object]] = {}
         """By id: a value, and its persistent id."""
+        self._in_tables: list[Any] = []
+        """The lists, tuples and dicts that were pickled without hooks."""
+        self._long_in_tables: set[int] = set()
+        """The ids of those that would otherwise get a stand-in."""
         self._namespaces: dict[int, _Namespace] = {}
         self._modules: list[ModuleType] = []
         """Those of libraries."""
@@ -135,7 +148,7 @@ class KernelPickler(pickle.Pickler):
         while variables := self._list_waiting():
             for namespace, name in variables:
                 self._dump_variable(namespace, name)
-        self.dump(CallOnLoad(keep_reprs, self.anonymous[:], list(map(object.__repr__, self.anonymous))))
+        self._dump_reprs()
         if self._filled_caches:
             self.dump(CallOnLoad(fill_caches, self._filled_caches))
         self._keep_submodules()
@@ -176,9 +189,54 @@ class KernelPickler(pickle.Pickler):
             is_installed_kernel = is_installed(namespace.variables.get("__file__") or "")
             if not is_installed_kernel and not _is_simple(value):
                 value = refer(value, name)
+            self._dump_if_table(value)
             self.dump(CallOnLoad(setattr, namespace, name, value))
         elif name == "hash":
             self.dump(CallOnLoad(setattr, namespace, name, hash))
+
+    def _dump_if_table(self, value: object) -> None:
+        """Hooks take longer than the pickling of a small object. Later pickles find the table in the memo."""
+        table = find_plain_table(value, self._is_plain_data)
+        if table is None or not self._stand_ins.keys().isdisjoint(map(id, table.containers)):
+            return
+        kinds = list(dict.fromkeys(map(type, table.instances)))
+        self.dump(tuple(kinds))
+        if not self._stand_ins.keys().isdisjoint(map(id, table.containers)):  # a class holds one of them
+            return
+        self._dump_without_hooks(value)
+        self._in_tables += table.containers
+        self._long_in_tables.update(
+            map(id, compress(table.containers, map(LONG.__le__, map(len, table.containers))))
+        )
+        self.anonymous += select_kinds(table.instances, _has_default_repr)
+        self.is_hashed_by_address |= any(map(_has_default_hash, kinds))
+
+    def _is_plain_data(self, kind: type) -> bool:
+        is_data = self._is_own(kind.__module__) and not hasattr(kind, "checker")
+        return is_data and self._is_plain(kind) and kind not in copyreg.dispatch_table
+
+    def _dump_without_hooks(self, value: object) -> None:
+        self.__class__ = _BarePickler  # type: ignore[assignment]
+        try:
+            self.dump(value)
+        finally:
+            self.__class__ = KernelPickler
+
+    def _dump_reprs(self) -> None:
+        """An address is much smaller than its text, which is made only if the kernel asks for one."""
+        for kind in dict.fromkeys(map(type, self.anonymous)):
+            instances = select_kinds(self.anonymous, partial(operator.is_, kind))
+            first = object.__repr__(instances[0])
+            template = first.replace("%", "%%").replace(hex(id(instances[0])), "%#x")
+            texts: object
+            if template.endswith("%#x>"):
+                texts = CallOnLoad(
+                    map, template.__mod__, CallOnLoad(array, "Q", array("Q", map(id, instances)).tobytes())
+                )
+            else:  # Windows pads them
+                texts = list(map(object.__repr__, instances))
+            self._dump_without_hooks(instances)
+            self.dump(CallOnLoad(keep_reprs, instances, texts))
 
     def _find_namespace(self, variables: dict[str, Any]) -> _Namespace:
         return self._namespaces.setdefault(id(variables), _Namespace(variables))
@@ -195,6 +253,7 @@ class KernelPickler(pickle.Pickler):
 
     def _review_sightings(self) -> None:
         repeated = {key for key, count in self._sightings.items() if count > 1}
+        repeated.update(self._sightings.keys() & map(id, self._in_tables))
         self.has_links |= not repeated.isdisjoint([*self._stored_cells, *map(id, self._own_fields)])
         if not repeated.isdisjoint(map(id, self._library_fields)):
             self.has_links = True
@@ -233,7 +292,7 @@ class KernelPickler(pickle.Pickler):
             self._refuse(value)
             return self._keep(None)
         if kind in (list, tuple, dict):
-            if not _is_flat(value):
+            if id(value) in self._long_in_tables or not _is_flat(value):
                 return None
             return self._keep(value) if kind is tuple else self._keep(value.copy(), Slot.FLAT)
         if kind in (set, frozenset):
@@ -386,9 +445,9 @@ class KernelPickler(pickle.Pickler):
             attributes["__dict__"] = fields = object.__getattribute__(instance, "__dict__")
             self._own_fields.append(fields)
         is_data = self._is_own(kind.__module__) and not hasattr(kind, "checker")
-        if is_data and kind.__repr__ is object.__repr__:
+        if is_data and _has_default_repr(kind):
             self.anonymous.append(instance)
-        self.is_hashed_by_address |= is_data and kind.__hash__ is object.__hash__
+        self.is_hashed_by_address |= is_data and _has_default_hash(kind)
         return object.__new__, (kind,), attributes, None, None, rebuilding.fill_instance
 
     def _reduce_library_object(self, value: Any) -> Any:
@@ -443,6 +502,14 @@ def _reduce_callable(value: Any) -> tuple[Any, ...] | None:
     if kind is cached_property:
         return kind, (value.func,), {"attrname": value.attrname}
     return None
+
+
+def _has_default_repr(kind: Any) -> bool:
+    return kind.__repr__ is object.__repr__
+
+
+def _has_default_hash(kind: Any) -> bool:
+    return kind.__hash__ is object.__hash__
 
 
 def _has_name(function: FunctionType) -> bool:

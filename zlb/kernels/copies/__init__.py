@@ -6,6 +6,7 @@ hits load that one copy. `calls/packing/kernel_snapshots.py` makes it, and decid
     kernel_copy.py        the copy, and how it is loaded
     snapshot.py           what a search holds: the copy, or the reason why there is none
     rebuilding.py         the functions that its pickle calls
+    plain_tables.py       large tables that need no hooks of the pickler
     buffers.py            arrays and their views
     filled_caches.py      the entries of a `functools.cache`
     stand_ins.py          keep the order of sets and the default `repr`; refuse a `hash` that would differ

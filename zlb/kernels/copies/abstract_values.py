@@ -159,27 +159,30 @@ def list_members(value: Any) -> list[Any]:
     return gc.get_referents(value)
 
 
+class Reached(NamedTuple):
+    """What one object leads to."""
+
+    addresses: set[int]
+    kinds: set[type]
+    functions: list[object]
+
+
 class Reach:
     """Finds what can be reached from existing objects. Each is walked once, and only if somebody asks."""
 
     def __init__(self) -> None:
-        self._found: dict[int, dict[int, object]] = {}
-        self._kinds: dict[int, set[type]] = {}
+        self._found: dict[int, Reached] = {}
         self._members: dict[int, Value] = {}
 
     def holds(self, whole: Existing, part: Existing) -> bool:
-        found = self._walk(whole)
+        found = self._walk(whole).addresses
         return id(find_memory(part.value)) in found or id(part.instance) in found
 
     def list_kinds(self, whole: Existing) -> set[type]:
-        if whole.address not in self._kinds:
-            self._kinds[whole.address] = set(map(type, self._walk(whole).values()))
-        return self._kinds[whole.address]
+        return self._walk(whole).kinds
 
     def list_functions(self, whole: Existing) -> list[object]:
-        if FunctionType not in self.list_kinds(whole):
-            return []
-        return [value for value in self._walk(whole).values() if type(value) is FunctionType]
+        return self._walk(whole).functions
 
     def find_members(self, container: Existing) -> Value:
         """Return what any of its items may be."""
@@ -197,26 +200,42 @@ class Reach:
             self._members[container.address] = Value.of(None, *origins)
         return self._members[container.address]
 
-    def _walk(self, whole: Existing) -> dict[int, object]:
+    def _walk(self, whole: Existing) -> Reached:
         if whole.address in self._found:
             return self._found[whole.address]
-        found: dict[int, object] = {}
+        found = Reached(set(), set(), [])
         level = [whole.value]
         while level:  # one level at a time, without a step in Python for each of a million objects
-            level = select_kinds(level, lambda kind: kind not in SCALARS)
-            new = dict(zip(map(id, level), level, strict=True))
-            level = list(map(new.__getitem__, new.keys() - found.keys()))
-            found |= new
+            found.kinds.update(set(map(type, level)) - SCALARS)
+            opaque = select_kinds(level, lambda kind: issubclass(kind, OPAQUE))
+            found.addresses.update(map(id, opaque))
+            found.functions.extend(set(select_kinds(opaque, lambda kind: kind is FunctionType)))
+            level = select_kinds(level, lambda kind: kind not in SCALARS and not issubclass(kind, OPAQUE))
+            level = select_new(level, found.addresses)
             buffers = select_kinds(level, _is_buffer_kind)
-            others = select_kinds(level, lambda kind: not (issubclass(kind, OPAQUE) or _is_buffer_kind(kind)))
+            others = select_kinds(level, lambda kind: not _is_buffer_kind(kind))
             level = [*map(find_memory, buffers), *gc.get_referents(*others)]
         self._found[whole.address] = found
         return found
 
 
+def select_new(values: list[Any], seen: set[int]) -> list[Any]:
+    """Return each of them once, unless it was `seen`. It is then."""
+    ids = list(map(id, values))
+    new = set(ids)
+    if len(new) < len(ids) or not seen.isdisjoint(new):
+        by_id = dict(zip(ids, values, strict=True))
+        values = list(compress(by_id.values(), (key not in seen for key in by_id)))
+    seen |= new
+    return values
+
+
 def select_kinds(values: list[Any], is_wanted: Callable[[type], bool]) -> list[Any]:
     """Return the values whose type `is_wanted`, which is asked once for each type."""
-    wanted = set(filter(is_wanted, set(map(type, values))))
+    kinds = set(map(type, values))
+    wanted = set(filter(is_wanted, kinds))
+    if len(wanted) in (0, len(kinds)):
+        return values if wanted else []
     return list(compress(values, map(wanted.__contains__, map(type, values))))
 
 

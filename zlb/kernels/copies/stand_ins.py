@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import operator
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from enum import Enum
 from functools import partialmethod
 from numbers import Number
@@ -62,15 +62,20 @@ def make_set(kind: Any, items: list[Any]) -> Any:
     return ordered
 
 
-def keep_reprs(instances: list[object], texts: list[str]) -> None:
+def keep_reprs(instances: list[object], texts: Iterable[str]) -> None:
     """Let copies of objects without a `__repr__` show their originals' addresses. This changes their classes."""
-    known = {id(instance): (instance, text) for instance, text in zip(instances, texts, strict=True)}
+    known: dict[int, str] = {}
     for kind in set(map(type, instances)):
-        kind.__repr__ = partialmethod(_recall_repr, known)  # type: ignore[assignment,method-assign]
+        kind.__repr__ = partialmethod(_recall_repr, known, instances, texts)  # type: ignore[assignment,method-assign]
 
 
-def _recall_repr(instance: object, known: dict[int, tuple[object, str]]) -> str:
-    return known[id(instance)][1] if id(instance) in known else object.__repr__(instance)
+def _recall_repr(
+    instance: object, known: dict[int, str], instances: list[object], texts: Iterable[str]
+) -> str:
+    """The first call fills `known`, as few kernels make one."""
+    if not known:
+        known.update(zip(map(id, instances), texts, strict=True))
+    return known.get(id(instance)) or object.__repr__(instance)
 
 
 class HashGuard:
