@@ -117,3 +117,15 @@ def test_a_read_that_meets_a_crash_still_has_the_own_writes(client, exported, pr
         (exported / "a").write_bytes(b"")
         pretend_restart()
         assert b"".join([first, *pieces]) == data[:150]
+
+
+@pytest.mark.slow
+def test_a_refused_client_closes_its_bus_and_dials_again_later(url, exported, monkeypatch):
+    """No thread would poll that bus, and libzmq would abort the process when the closed socket redials."""
+    with FileClient(url) as client:
+        with monkeypatch.context() as patch:
+            patch.setattr("zlb.drivers.system.accounts.find_listener_account", lambda *_: "65533")
+            with pytest.raises(NoFileServer, match="another account"):
+                client.stat("")
+        assert all(socket.closed for socket in client.connection._bus.guard.sockets)
+        assert not list(client.list(""))

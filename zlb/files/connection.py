@@ -85,10 +85,8 @@ class FileConnection:
         self._name = name
         self._problems: deque[str] = deque(maxlen=1)
         """The latest reason why the bus could not dial a server."""
-        self._bus = open_bus(NodeId(name), state_dir, (server,), on_problem=self._problems.append)
-        # The threads of libraries never call `close`. At exit, an open file may still need the bus.
-        self._close_bus = weakref.finalize(self, _close_unless_forked, self._bus, os.getpid())
-        self._close_bus.atexit = False
+        self._state_dir = state_dir
+        self._open_bus()
         self._calls: dict[Endpoint, FileCalls] = {}
         self._servers = {} if servers is None else servers
         """Which endpoint serves the handles of a server. A client's connections share it, as they share handles."""
@@ -96,8 +94,16 @@ class FileConnection:
         self._unwanted: deque[tuple[Endpoint, int]] = deque()
         """Requests that were given up, by whatever thread."""
 
+    def _open_bus(self) -> None:
+        self._bus = open_bus(
+            NodeId(self._name), self._state_dir, (self.server,), on_problem=self._problems.append
+        )
+        # The threads of libraries never call `close`. At exit, an open file may still need the bus.
+        self._close_bus = weakref.finalize(self, _close_unless_forked, self._bus, os.getpid())
+        self._close_bus.atexit = False
+
     def close(self) -> None:
-        """Close all connections."""
+        """Close all connections. The next request dials again."""
         self._close_bus()
 
     def ask(self, operation: Operation, name: str | bytes | None = None) -> FileResult | None:
@@ -160,6 +166,8 @@ class FileConnection:
             self._unwanted.extend(started)
 
     def _start(self, operation: Operation) -> tuple[Endpoint, int]:
+        if not self._close_bus.alive:
+            self._open_bus()
         while self._unwanted:
             endpoint, sequence = self._unwanted.popleft()
             self._calls[endpoint].forget(sequence)
@@ -188,7 +196,7 @@ class FileConnection:
                 self.patience_ns if endpoint in self._answered else min(CONNECT_NS, self.patience_ns)
             ):
                 calls.forget(sequence)
-                raise self._explain_silence(endpoint)
+                raise self._give_up(self._explain_silence(endpoint))
             try:
                 self._poll(now)
             except BaseException:  # A refused request must not be repeated later, when it may be allowed.
@@ -230,7 +238,17 @@ class FileConnection:
             why += " In a call on a peer, that address is the peer's own"
         return NoFileServer(errno.EHOSTUNREACH, why)
 
+    def _give_up(self, error: NoFileServer) -> NoFileServer:
+        """Close the bus, which has hung up, and which no thread polls from now on.
+
+        A closed DEALER keeps redialling until its ZAP socket is polled or closed, and libzmq then aborts the process.
+        """
+        self.close()
+        return error
+
     def _poll(self, now: int) -> None:
+        if not self._close_bus.alive:  # another pipeline of this thread has given up
+            self._open_bus()
         deadline = min((calls.deadline() for calls in self._calls.values()), default=now)
         wait_ms = max(0, min(deadline - now, REDIAL_NS)) // MS
         ready = self._bus.poller.poll(limit_poll(wait_ms))
@@ -265,7 +283,7 @@ class FileConnection:
             # a peer or a tracker, which wants a HELLO first
             is_other = message.code == ErrorCode.NOT_LINKED
             why = "is not a file server" if is_other else f"refused: {message.detail}"
-            raise NoFileServer(errno.EPROTO, f"{src} {why}")
+            raise self._give_up(NoFileServer(errno.EPROTO, f"{src} {why}"))
 
     def _perform(self, endpoint: Endpoint, effects: list[Effect]) -> None:
         for effect in effects:
