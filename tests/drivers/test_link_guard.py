@@ -141,7 +141,7 @@ def test_strangers_may_compute_in_an_open_grid_and_nothing_else(grid: Grid) -> N
         assert hear(TaskRequest, listener, dialler)[0] == dialler.me
         for message, needed in (
             (TaskAck("j", 1), "submitter"),
-            (FileRequest("f", 1, 0, Lookup(b"a")), "worker"),
+            (FileRequest("f", 1, 0, Lookup(b"a")), "submitter"),
         ):
             dialler.send(listener.me, message)
             assert needed in hear(ErrorReply, dialler, listener)[1].detail

@@ -1,6 +1,7 @@
 """Machines of a grid, most of them behind NAT, find feeds by name."""
 
 import signal
+import subprocess
 
 import pytest
 
@@ -52,13 +53,37 @@ def add(machines, start):
 @pytest.mark.parametrize("kind", ["publish", "serve"])
 def test_a_worker_follows_a_feed_between_two_nats_and_after_it_has_moved(add, start, kind):
     east, west = add("east", nat=True, rtt_ms=100), add("west")
-    first = start(east, "feed", kind, "t", "--command", "echo east", *LISTEN)
+    first = start(east, "feed", kind, "t", "--command", "echo east", "--volunteers", *LISTEN)
     follower = start(add("desk", GridRole.WORKER, nat=True, rtt_ms=100), "feed", "follow", "t", "--wait")
     follower.wait_for("^east$")
     assert "east" not in west.run("-m", "zlb", "peers")
     first.end(signal.SIGKILL)
-    start(west, "feed", kind, "t", "--command", "echo west", *LISTEN)
+    start(west, "feed", kind, "t", "--command", "echo west", "--volunteers", *LISTEN)
     follower.wait_for("^west$")
+
+
+@pytest.mark.parametrize("kind", ["publish", "serve"])
+def test_a_worker_gets_no_feed_unasked(add, start, kind):
+    start(add("sensor"), "feed", kind, "t", "--command", "echo private", *LISTEN).wait_for(" at tcp")
+    follower = start(add("volunteer", GridRole.WORKER), "feed", "follow", "t", "--wait")
+    assert follower.wait_for("private|may not follow feeds.*--volunteers")[0] != "private"
+
+
+def test_a_program_opens_only_the_feed_that_it_names_to_workers(add, start):
+    program = """
+import time, zlb
+zlb.Grid().feed("closed", listen="tcp://*:*").publish(b"private")
+zlb.Grid().feed("open", listen="tcp://*:*", volunteers=True).publish(b"public")
+time.sleep(600)
+"""
+    laptop, volunteer = add("laptop"), add("volunteer", GridRole.WORKER)
+    with subprocess.Popen(laptop.python("-c", program), env=laptop.environment) as publisher:
+        try:
+            start(volunteer, "feed", "follow", "open", "--wait").wait_for("^public$")
+            follower = start(volunteer, "feed", "follow", "closed", "--wait")
+            assert follower.wait_for("private|may not follow feeds")[0] != "private"
+        finally:
+            publisher.kill()
 
 
 def test_neither_a_private_feed_nor_a_workers_is_found(add, start):

@@ -272,6 +272,14 @@ def test_a_program_opens_runs_only_on_peers_that_may_answer_it(caller, uses_volu
     assert was_asked == (needed in ALLOWED[caller.role])
 
 
+@pytest.mark.parametrize("role", ALLOWED)
+def test_admitting_volunteers_lets_workers_read_and_nothing_else(role) -> None:
+    opened = {Operation.READ_FILES, Operation.FOLLOW_FEEDS} if role is GridRole.WORKER else set()
+    for message, needed in list_messages():
+        is_refused = bool(permissions.explain_refusal(role, message, admits_volunteers=True))
+        assert is_refused != (needed <= ALLOWED[role] | opened), message
+
+
 def test_the_tries_cover_the_table() -> None:
     assert {caller.role for caller in CALLERS.values()} == set(ALLOWED)
     tried = {op for _, needed in list_messages() for op in needed} | {ask[2] for ask in list_asks("n")}

@@ -28,7 +28,7 @@ from tests.support.ports import free_ports
 from tests.support.reused_rates import RUN_MODULE
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.directories import default_state_dir
-from zlb.files.serving import SharingStarted, serve_directory
+from zlb.files.serving import ServerAccess, SharingStarted, serve_directory
 from zlb.protocols.search.coordinator.waits import SLOW
 
 ENOUGH_S = 60
@@ -371,7 +371,8 @@ def files_address() -> Iterator[str]:
             started.put(event.endpoint.replace("tcp://", "zlb://"))
 
     with TemporaryDirectory(dir="/dev/shm" if os.path.isdir("/dev/shm") else None) as shared:
-        arguments = Path(shared), "tcp://127.0.0.1:*", True, None, default_state_dir(), on_event, stop
+        access = ServerAccess("tcp://127.0.0.1:*", default_state_dir(), admits_volunteers=False)
+        arguments = Path(shared), True, None, access, on_event, stop
         thread = threading.Thread(target=serve_directory, args=arguments)
         thread.start()
         yield started.get(timeout=10)

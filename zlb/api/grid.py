@@ -708,12 +708,12 @@ class Grid(Executor):
 
         return list_peers(self._machines.find_target())
 
-    def feed(self, name: str, *peers: str, listen: str | None = None) -> Feed:
+    def feed(self, name: str, *peers: str, listen: str | None = None, volunteers: bool = False) -> Feed:
         """Return the feed of that name: a live variable to `publish`, to read with `latest`, or to iterate over.
 
         A feed is found by name on this machine, and then in its grid. `peers` instead name nodes that have it, such as
         `tcp://HOST:PORT`. What you publish stays on this machine, unless `listen` is a network endpoint such as
-        `"tcp://*:7301"` (docs/guides/feeds.md).
+        `"tcp://*:7301"` (docs/guides/feeds.md). Volunteers may follow it only if `volunteers` is true.
         """
         import zlb.feeds.feed  # `from` would take a tenth of the time of `Grid().feed(name).latest()`
 
@@ -721,7 +721,7 @@ class Grid(Executor):
         named = tuple(map(parse_endpoint, peers))
         endpoint = None if listen is None else parse_endpoint(listen)
         return zlb.feeds.feed.Feed(
-            name, named, machines.endpoints, endpoint, machines.given_state_dir, call_depth
+            name, named, machines.endpoints, endpoint, machines.given_state_dir, call_depth, volunteers
         )
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:

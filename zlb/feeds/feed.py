@@ -87,6 +87,7 @@ class Feed:
         listen: Endpoint | None,
         state_dir: str | Path | None,
         call_depth: Callable[[], int],
+        admits_volunteers: bool = False,
     ) -> None:
         self._arguments = name, peers, grid_peers, listen, state_dir, call_depth
         self._key = name, peers or grid_peers, find_state_dir(state_dir)
@@ -95,6 +96,7 @@ class Feed:
         self._grid_peers = grid_peers
         self._listen = listen
         self._call_depth = call_depth
+        self._admits_volunteers = admits_volunteers
         self._publishers: dict[int, FeedPublisher] = {}
         """What this handle has published with, by process id: a fork must leave its parent's alone."""
         self._is_entered = False
@@ -167,7 +169,8 @@ class Feed:
         self.close()
 
     def __reduce__(self) -> tuple[object, ...]:
-        return Feed, self._arguments
+        """The previous release takes no further argument, but any attribute."""
+        return Feed, self._arguments, {"_admits_volunteers": self._admits_volunteers}
 
     def __iter__(self) -> Iterator[Any]:
         with FeedFollower(self._choose_keys()) as follower:
@@ -216,7 +219,8 @@ class Feed:
 
     def _share_publisher(self, publisher: FeedPublisher, listen: Endpoint | None) -> None:
         """Use another handle's, as a notebook cell does on its second run. A `with` block expects a feed of its own."""
-        if self._is_entered or self._listen not in (None, listen):
+        is_alike = self._listen == listen and self._admits_volunteers == publisher.options.admits_volunteers
+        if self._is_entered or not (self._listen is None or is_alike):
             text = (
                 f"{self.options.feed} is already published by this process: close it, or choose another name"
             )
@@ -251,6 +255,7 @@ class Feed:
                 grid_peers=self._grid_peers,
                 listen=_fit_listen(self._listen, options),
                 config=FeedConfig(children_max=FEED_CHILDREN_MAX),
+                admits_volunteers=self._admits_volunteers,
             )
             with LINK_DESCRIPTORS.acquire(PUBLISHER_DESCRIPTORS):
                 pass  # the account's lock must not be held while a bus waits for the network

@@ -49,6 +49,7 @@ class HubSettings(NamedTuple):
     advertise: Endpoint | None
     dials_grid: bool
     """Whether they link with the grid's peers, from which the bus then gets revocations."""
+    admits_volunteers: bool
 
 
 class Listener(NamedTuple):
@@ -76,6 +77,7 @@ class Hub:
             settings.listen,
             context=self._context,
             offers=Operation.PUBLISH_FEEDS,
+            admits_volunteers=settings.admits_volunteers,
         )
         endpoint = self.bus.add_key(settings.advertise) if settings.advertise else self.bus.listen
         self.links = Links(self.bus.me, time.time_ns(), endpoint or "", "", (), HUB_LINKS, random.Random())

@@ -54,7 +54,13 @@ def prepare_part(options: FeedOptions, listener: Listener) -> tuple[Hub, Followe
     state_dir = Path(options.state_dir or default_state_dir()).absolute()
     listen = _choose_listen(options, state_dir)
     config = options.config if listen else replace(options.config, children_max=0)
-    settings = HubSettings(state_dir, listen, options.advertise, dials_grid=not options.peers)
+    settings = HubSettings(
+        state_dir,
+        listen,
+        options.advertise,
+        dials_grid=not options.peers,
+        admits_volunteers=options.admits_volunteers,
+    )
     hub = join_hub(settings, options.feed, options.peers, listener)
     locate = partial(locate_feed, options.feed, state_dir, options.is_pushed)
     return hub, FollowerPart(

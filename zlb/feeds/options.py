@@ -36,6 +36,8 @@ class FeedOptions:
     """Whose log says who serves whom, for `TableMode.LOG`."""
     grid_peers: tuple[Endpoint, ...] = ()
     """Peers or trackers to which the feed is offered, besides those that this machine remembers."""
+    admits_volunteers: bool = False
+    """Whether members with the role `worker` may follow the feed at this node."""
 
     def __post_init__(self) -> None:
         if not isinstance(self.feed, str) or not self.feed:

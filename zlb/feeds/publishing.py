@@ -105,7 +105,13 @@ class _FeedProcess:
     def _open_bus(self, me: NodeId, peers: tuple[Endpoint, ...], listen: Endpoint | None) -> Bus:
         self._context = zmq.Context()
         bus = open_bus(
-            me, self.state_dir, peers, listen, context=self._context, offers=Operation.PUBLISH_FEEDS
+            me,
+            self.state_dir,
+            peers,
+            listen,
+            context=self._context,
+            offers=Operation.PUBLISH_FEEDS,
+            admits_volunteers=self.options.admits_volunteers,
         )
         advertise = self.options.advertise
         self.endpoint = bus.listen if advertise is None else bus.add_key(advertise)

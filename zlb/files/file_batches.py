@@ -17,6 +17,7 @@ from zlb.drivers.system.raw_files import (
     O_NONBLOCK,
 )
 from zlb.files.file_contents import write_whole
+from zlb.files.key_filter import KeyFilter
 from zlb.files.permissions import narrow_mode, partial_mode, settle_mode
 from zlb.files.quota import Quota
 
@@ -43,15 +44,18 @@ def read_small_file(path: bytes, size: int, directory: int | None = None) -> tup
         return None
 
 
-def read_batch(request: ReadFiles, open_directory: OpenDirectory) -> FileBatch:
-    """Return those of the requested files that are readable, have the expected size and fit in the reply."""
+def read_batch(request: ReadFiles, open_directory: OpenDirectory, keys: KeyFilter) -> FileBatch:
+    """Return those of the requested files that are readable, have the expected size, fit and are no keys."""
     sizes = dict(request.files)
     found, room = [], FILE_PIECE_BYTES
     for parent, members in _by_directory(list(sizes)).items():
         with open_directory(parent) as directory:
             for name, path in members:
                 room -= sizes[path] + len(path)
-                if room >= 0 and (content := read_small_file(name, sizes[path], directory)):
+                if room < 0 or keys.is_key_name(name, directory):
+                    continue
+                content = read_small_file(name, sizes[path], directory)
+                if content is not None and not keys.is_key(content[0]):
                     found.append(SmallFile(path, *content))
     return FileBatch(tuple(found))
 

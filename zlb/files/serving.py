@@ -23,8 +23,10 @@ from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import run_reactor
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system import require_posix
+from zlb.drivers.system.directories import default_state_dir, state_directory
 from zlb.drivers.system.this_process import keep_freed_memory
 from zlb.files.file_store import FileStore, Storage
+from zlb.files.key_filter import KeyFilter
 from zlb.files.numbered_files import NumberedFiles
 from zlb.files.shared_directory import SharedDirectory
 from zlb.membership.connections import open_bus
@@ -38,15 +40,22 @@ class SharingStarted(NamedTuple):
     endpoint: Endpoint
 
 
+class ServerAccess(NamedTuple):
+    """Where a server listens, whose keys it uses, and whether the grid's volunteers may read."""
+
+    listen: Endpoint
+    state_dir: Path
+    admits_volunteers: bool
+
+
 OnEvent = Callable[[Event | SharingStarted], None]
 
 
 def serve_directory(
     root: Path,
-    listen: Endpoint,
     writable: bool,
     bytes_max: int | None,
-    state_dir: Path,
+    access: ServerAccess,
     on_event: OnEvent,
     stop: StopToken,
 ) -> None:
@@ -54,26 +63,23 @@ def serve_directory(
 
     Raises `ZlbError`: FAILED if the directory cannot be read, BIND if the endpoint is taken.
     """
-    storage = _open_storage(lambda: SharedDirectory(root, writable, bytes_max=bytes_max), root)
-    _serve(FileServer(time.time_ns()), listen, state_dir, on_event, stop, storage)
+    keys = KeyFilter((access.state_dir, default_state_dir(), state_directory()))
+    storage = _open_storage(lambda: SharedDirectory(root, writable, bytes_max=bytes_max, keys=keys), root)
+    _serve(FileServer(time.time_ns()), access, on_event, stop, storage)
 
 
-def serve_numbered_files(
-    root: Path, listen: Endpoint, state_dir: Path, on_event: OnEvent, stop: StopToken
-) -> None:
+def serve_numbered_files(root: Path, access: ServerAccess, on_event: OnEvent, stop: StopToken) -> None:
     """Serve files that have numbers and no names, kept in `root`. Else like `serve_directory`."""
     storage = _open_storage(lambda: NumberedFiles(root), root)
-    _serve(FileServer(time.time_ns()), listen, state_dir, on_event, stop, storage)
+    _serve(FileServer(time.time_ns()), access, on_event, stop, storage)
 
 
-def serve_names(
-    files: Endpoint, listen: Endpoint, state_dir: Path, on_event: OnEvent, stop: StopToken
-) -> None:
+def serve_names(files: Endpoint, access: ServerAccess, on_event: OnEvent, stop: StopToken) -> None:
     """Serve directories that are kept in the numbered files at `files`. Clients read and write content there."""
     require_posix("serving files")
     boot = time.time_ns()
     node = DirectoryServer(boot, f"names-{secrets.token_hex(8)}", files)
-    _serve(node, listen, state_dir, on_event, stop, dialled=(files,))
+    _serve(node, access, on_event, stop, dialled=(files,))
 
 
 def _open_storage(create: Callable[[], Storage], root: Path) -> Storage:
@@ -86,8 +92,7 @@ def _open_storage(create: Callable[[], Storage], root: Path) -> Storage:
 
 def _serve(
     node: Node,
-    listen: Endpoint,
-    state_dir: Path,
+    access: ServerAccess,
     on_event: OnEvent,
     stop: StopToken,
     storage: Storage | None = None,
@@ -96,7 +101,13 @@ def _serve(
     keep_freed_memory()
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
     bus = open_bus(
-        NodeId("files"), state_dir, dialled, listen, context=context, queue_max=FILE_REPLIES_QUEUED_MAX
+        NodeId("files"),
+        access.state_dir,
+        dialled,
+        access.listen,
+        context=context,
+        queue_max=FILE_REPLIES_QUEUED_MAX,
+        admits_volunteers=access.admits_volunteers,
     )
     assert bus.listen is not None
     # A file server's workers only answer its messages, so they need no protection from a flood.

@@ -46,6 +46,7 @@ from zlb.drivers.system.raw_files import (
 )
 from zlb.files.file_batches import read_batch, write_batch
 from zlb.files.file_contents import FileContents, describe, handle_key
+from zlb.files.key_filter import KeyFilter
 from zlb.files.links import LinkResolver
 from zlb.files.permissions import settle_mode
 from zlb.files.quota import Quota
@@ -65,14 +66,21 @@ RENAMED_KEPT = 1_024
 class SharedDirectory(FileContents):
     """Performs file operations below `root`, from any thread. Raises `OSError` as system calls do.
 
-    The files there may take `bytes_max` together; None is all that the disk has.
+    The files there may take `bytes_max` together; None is all that the disk has. `keys` are withheld.
     """
 
     def __init__(
-        self, root: Path, writable: bool, open_files_max: int = OPEN_FILES_MAX, bytes_max: int | None = None
+        self,
+        root: Path,
+        writable: bool,
+        open_files_max: int = OPEN_FILES_MAX,
+        bytes_max: int | None = None,
+        keys: KeyFilter | None = None,
     ) -> None:
         super().__init__(open_files_max)
         self._root = os.open(root, os.O_RDONLY | O_DIRECTORY)
+        self._keys = keys or KeyFilter()
+        self._keys.check_directory(self._root)
         self._links = LinkResolver(root, self._directory)
         self._writable = writable
         self.quota = None if bytes_max is None else Quota(self._root, bytes_max)
@@ -151,7 +159,7 @@ class SharedDirectory(FileContents):
     def _perform_batch(self, operation: files.ReadFiles | files.WriteFiles) -> FileResult | None:
         if isinstance(operation, files.ReadFiles):
             with self._reading_batch:
-                return read_batch(operation, lambda path: self._directory(split_path(path)))
+                return read_batch(operation, lambda path: self._directory(split_path(path)), self._keys)
         if self.quota is not None:
             self.quota.count_soon()
         with self._writing_batch:
@@ -174,7 +182,7 @@ class SharedDirectory(FileContents):
                     os.mkdir(name, mode, dir_fd=parent)
                     sync_file(parent)
             case files.RemoveName(path, directory, handle):
-                with self._parent(path) as (parent, name):
+                with self._source(path) as (parent, name):
                     number = self._require(parent, name, handle)
                     if directory:
                         os.rmdir(name, dir_fd=parent)
@@ -187,7 +195,7 @@ class SharedDirectory(FileContents):
                 self._rename(path, to, handle, mode)
                 return self._look_up(to)
             case files.LinkFile(path, to):
-                with self._parent(path) as (parent, name), self._parent(to) as (new_parent, new_name):
+                with self._source(path) as (parent, name), self._parent(to) as (new_parent, new_name):
                     os.link(name, new_name, src_dir_fd=parent, dst_dir_fd=new_parent, follow_symlinks=False)
                     sync_file(new_parent)
                 return self._look_up(to)
@@ -196,7 +204,7 @@ class SharedDirectory(FileContents):
         return self._look_up(path)
 
     def _rename(self, path: bytes, to: bytes, handle: Handle, mode: int) -> None:
-        with self._parent(path) as (parent, name), self._parent(to) as (new_parent, new_name):
+        with self._source(path) as (parent, name), self._parent(to) as (new_parent, new_name):
             try:
                 self._require(parent, name, handle)
             except FileNotFoundError:
@@ -282,6 +290,7 @@ class SharedDirectory(FileContents):
                 below = os.open(name, DIRECTORY, dir_fd=fd)
                 os.close(fd)
                 fd = below
+                self._keys.check_directory(fd)
             yield fd
         finally:
             os.close(fd)
@@ -294,6 +303,14 @@ class SharedDirectory(FileContents):
             raise os_error(errno.EBUSY)  # the shared directory itself is neither created, renamed nor removed
         with self._directory(names[:-1]) as fd:
             yield fd, names[-1]
+
+    @contextmanager
+    def _source(self, path: bytes) -> Iterator[tuple[int, bytes]]:
+        """Like `_parent`, for a file that is to be opened or to lose or gain a name. That must not be a key."""
+        with self._parent(path) as (parent, name):
+            if self._keys.is_key_name(name, parent):
+                raise os_error(errno.EACCES)
+            yield parent, name
 
     # -- content
 
@@ -326,7 +343,7 @@ class SharedDirectory(FileContents):
 
     def _open_path(self, path: bytes, handle: Handle, writing: bool) -> int:
         """Open the file at `path`. Raise ESTALE if it is not the file of `handle`."""
-        with self._parent(path) as (parent, name):
+        with self._source(path) as (parent, name):
             named = os.stat(name, dir_fd=parent, follow_symlinks=False)
             if named.st_ino != handle.number:
                 raise os_error(errno.ESTALE)
@@ -340,6 +357,9 @@ class SharedDirectory(FileContents):
         if not stat.S_ISREG(found.st_mode) or (found.st_ino, birth_time_ns(fd)) != handle_key(handle):
             os.close(fd)
             raise os_error(errno.ESTALE)
+        if self._keys.holds_key(fd, found.st_size):
+            os.close(fd)
+            raise os_error(errno.EACCES)
         return fd
 
     def _describe(self, found: os.stat_result, born_ns: int, path: bytes) -> Attributes:

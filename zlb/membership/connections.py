@@ -49,6 +49,7 @@ def open_bus(
     offers: Operation | None = None,
     on_problem: Callable[[str], object] = log_once,
     admits_accounts: bool = False,
+    admits_volunteers: bool = False,
     refresh_keys: Callable[[Keys], None] | None = None,
 ) -> Bus:
     """Open the bus of a node that listens at `listen`, if anywhere, and will dial these endpoints.
@@ -58,7 +59,8 @@ def open_bus(
     If it `dials_peers`, a host name that leads to a volunteer of another name gets a warning instead of a refusal.
     A service names the operation that it `offers` at `listen`, and gets a warning if other members would refuse it.
     `on_problem` is told why an endpoint cannot be reached, also later and in other threads.
-    See `Bus` for `admits_accounts`. The bus calls `refresh_keys` in place of `Keys.refresh`.
+    See `Bus` for `admits_accounts`, and `Keys` for `admits_volunteers`.
+    The bus calls `refresh_keys` in place of `Keys.refresh`.
     Raise `ZlbError` as `Bus` does, and (USAGE) if an endpoint needs a key that this machine lacks.
     """
     try:
@@ -79,6 +81,7 @@ def open_bus(
             elif _list_keyed(dialled):
                 catch_up_client(grid, dialled)
             keys = _follow_grid(grid, dialled, on_problem, dials_peers)
+            keys = keys._replace(admits_volunteers=admits_volunteers)
             if refresh_keys is not None:
                 keys = keys._replace(refresh=partial(refresh_keys, keys))
             require_keys(dialled, keys)

@@ -294,7 +294,7 @@ class FollowerPart(FeedPart):
         not_here = f"this machine publishes no feed called {self.feed}"
         if not self._known.grid_peers:
             return f"{not_here}: {advice}"
-        if denial := explain_denial(self.links.find_own_role(), Operation.FOLLOW_FEEDS):
+        if denial := explain_denial(self.links.find_own_role(), Operation.FIND_FEEDS):
             return f"{not_here}, and {denial}"
         if not self._answers:
             return f"{not_here}, and no peer of its grid answers: {advice}"

@@ -76,7 +76,10 @@ def _place_options(
     state = shared.state_dir_option(
         WHERE, "Directory with this machine's keys and the endpoints of its publishers."
     )
-    return lambda function: peer(listen(state(function)))
+    volunteers = option(
+        "--volunteers", heading=WHERE, is_flag=True, help="Also serve the feed to the grid's volunteers."
+    )
+    return lambda function: peer(listen(volunteers(state(function))))
 
 
 def _children_option(function: shared.Function) -> shared.Function:
@@ -405,6 +408,7 @@ def _make_options(given: dict[str, Any], config: FeedConfig, **more: Any) -> Fee
         advertise=given["advertise"],
         config=config,
         state_dir=given["state_dir"],
+        admits_volunteers=given["volunteers"],
         **more,
     )
 

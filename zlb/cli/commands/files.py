@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from zlb.core.files import Attributes
     from zlb.drivers.stop_token import StopToken
     from zlb.files import FileClient
-    from zlb.files.serving import SharingStarted
+    from zlb.files.serving import ServerAccess, SharingStarted
 
 DEFAULT_LISTEN = "tcp://127.0.0.1:7201"
 DEFAULT_BLOCKS = "tcp://127.0.0.1:7202"
@@ -49,6 +49,20 @@ Examples:
   zlb files get zlb://lab/words.txt .
   zlb files put results.csv zlb://lab/in/
 """
+
+
+def _server_options(default_listen: str) -> Callable[[shared.Function], shared.Function]:
+    """Who reaches a server, and where."""
+    listen = shared.listen_options("Network", "Endpoint to listen on.", default=default_listen)
+    volunteers = option("--volunteers", is_flag=True, help="Also let the grid's volunteers read the files.")
+    keys = shared.keys_option("Network")
+    return lambda function: listen(volunteers(keys(function)))
+
+
+def _choose_access(given: dict[str, Any]) -> ServerAccess:
+    from zlb.files.serving import ServerAccess
+
+    return ServerAccess(given["listen"], shared.chosen_state_dir(), given["volunteers"])
 
 
 @shared.group("files", epilog=EPILOG)
@@ -69,13 +83,13 @@ def files() -> None:
     metavar="BYTES",
     help="With --writable: maximum total size of all files, such as 10G.",
 )
-@shared.listen_options("Network", "Endpoint to listen on.", default=DEFAULT_LISTEN)
-@shared.keys_option("Network")
+@_server_options(DEFAULT_LISTEN)
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Do not print the address.")
 def serve(directory: Path, writable: bool, quota: int | None, quiet: bool, **given: Any) -> None:
     """Share the directory DIR until Ctrl-C: DIR/a.csv is zlb://HOST/a.csv.
 
-    Clients cannot leave DIR. Reads follow the symbolic links that stay inside it, and writes follow none.
+    Clients cannot leave DIR. Reads follow the symbolic links that stay inside it, and writes follow none. This
+    machine's state directory and zlb's keys are never served.
 
     --quota counts the apparent size of files, and writes beyond it fail with EDQUOT.
     """
@@ -85,15 +99,12 @@ def serve(directory: Path, writable: bool, quota: int | None, quiet: bool, **giv
         raise click.UsageError("--quota needs --writable")
     may = "read and write" if writable else "read"
     with _show_serving(f"{directory} is {{}}, to {may}", quiet) as (on_event, stop):
-        serve_directory(
-            directory, given["listen"], writable, quota, shared.chosen_state_dir(), on_event, stop
-        )
+        serve_directory(directory, writable, quota, _choose_access(given), on_event, stop)
 
 
 @files.command("serve-blocks")
 @click.argument("directory", type=types.EXISTING_DIRECTORY, metavar="DIR")
-@shared.listen_options("Network", "Endpoint to listen on.", default=DEFAULT_BLOCKS)
-@shared.keys_option("Network")
+@_server_options(DEFAULT_BLOCKS)
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Do not print the address.")
 def serve_blocks(directory: Path, quiet: bool, **given: Any) -> None:
     """Run a storage server, which keeps numbered files in DIR, until Ctrl-C.
@@ -103,13 +114,12 @@ def serve_blocks(directory: Path, quiet: bool, **given: Any) -> None:
     from zlb.files.serving import serve_numbered_files
 
     with _show_serving(f"{directory} has the numbered files of {{}}", quiet) as (on_event, stop):
-        serve_numbered_files(directory, given["listen"], shared.chosen_state_dir(), on_event, stop)
+        serve_numbered_files(directory, _choose_access(given), on_event, stop)
 
 
 @files.command("serve-names")
 @click.argument("address", metavar="ZLB://HOST:PORT")
-@shared.listen_options("Network", "Endpoint to listen on.", default=DEFAULT_LISTEN)
-@shared.keys_option("Network")
+@_server_options(DEFAULT_LISTEN)
 @option("-q", "--quiet", heading="Output", is_flag=True, help="Do not print the address.")
 def serve_names(address: str, quiet: bool, **given: Any) -> None:
     """Run a directory server for the `zlb files serve-blocks` at ZLB://HOST:PORT, until Ctrl-C.
@@ -123,7 +133,7 @@ def serve_names(address: str, quiet: bool, **given: Any) -> None:
 
     endpoint, _ = parse_address(address)
     with _show_serving("the directories are {}", quiet) as (on_event, stop):
-        serve_names(endpoint, given["listen"], shared.chosen_state_dir(), on_event, stop)
+        serve_names(endpoint, _choose_access(given), on_event, stop)
 
 
 @files.command("ls")
