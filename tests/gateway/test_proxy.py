@@ -244,16 +244,45 @@ def test_slot_of_a_client_that_has_left_is_kept_until_the_head(rig):
     client = rig.send(GET + b"\r\n")
     link = rig.accept()
     client.close()
-    assert link.recv(1) == b""
     leaving = rig.send(POST + b"Content-Length: 70000\r\n\r\n" + bytes(70_000))
     rig.await_status(requests=1, queued=1)
     leaving.close()
     rig.send(GET + b"\r\n")
     rig.await_status(requests=1, queued=2)
+    assert not select.select([link], [], [], 0)[0], "many backends would close too, and work on"
     link.sendall(OK + ENDLESS)
     rig.accept()
     assert rig.head.startswith(GET)
     rig.await_status(failed=0)
+
+
+def test_backend_of_an_abandoned_upload_does_not_wait_for_the_rest(rig):
+    rig.start("--slots=1")
+    client = rig.send(POST + ENDLESS)
+    link = rig.accept()
+    client.close()
+    assert link.recv(1) == b""
+
+
+@pytest.mark.parametrize(("options", "answer"), [((), OK), (("--max-requests=256",), b"HTTP/1.1 503 ")])
+def test_only_a_chosen_limit_counts_streams(rig, options, answer):
+    rig.start(*options)
+    for _ in range(256):
+        client = rig.send(GET + b"\r\n")
+        rig.accept().sendall(OK + ENDLESS)
+        assert read(client).startswith(OK)
+    client = rig.send(GET + b"\r\n")
+    if not options:
+        rig.accept().sendall(EMPTY)
+    assert read(client).startswith(answer)
+
+
+def test_the_default_limit_refuses_requests_that_get_no_head(rig):
+    rig.start()
+    for _ in range(256):
+        rig.send(GET + b"\r\n")
+        rig.accept()
+    assert read(rig.send(GET + b"\r\n")).startswith(b"HTTP/1.1 503 ")
 
 
 def test_abandoned_request_times_out_and_so_does_an_outage(rig):

@@ -141,3 +141,28 @@ def test_connection_is_not_reused_after_an_event_stream(kind, is_reusable):
     reader = ResponseReader()
     reader.feed(b"HTTP/1.1 200 OK\r\nContent-Type: %b\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n" % kind)
     assert reader.is_reusable == is_reusable
+
+
+@needs_programs("openssl")
+@pytest.mark.parametrize(("host", "is_valid"), [("127.0.0.1", True), ("127.0.0.2", False)])
+def test_a_private_ca_without_key_usage_is_accepted_for_its_names(tmp_path, monkeypatch, host, is_valid):
+    (tmp_path / "ca.cnf").write_text("[req]\nx509_extensions=ca\n[ca]\nbasicConstraints=critical,CA:true\n")
+    request = "openssl req -x509 -config ca.cnf -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
+    for words in (
+        "-keyout ca.key -out ca.pem -subj /CN=lab",
+        "-keyout key.pem -out cert.pem -subj /CN=b -CA ca.pem -CAkey ca.key -addext subjectAltName=IP:127.0.0.1",
+    ):
+        subprocess.run(f"{request} {words}".split(), cwd=tmp_path, capture_output=True, check=True)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "cert.pem", tmp_path / "key.pem")
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = BackendConnections().tls.wrap_bio(down, up, server_hostname=host)
+    for end in client, tls.wrap_bio(up, down, server_side=True):
+        with pytest.raises(ssl.SSLWantReadError):
+            end.do_handshake()
+    if is_valid:
+        client.do_handshake()
+    else:
+        with pytest.raises(ssl.SSLCertVerificationError, match="mismatch"):
+            client.do_handshake()

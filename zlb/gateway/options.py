@@ -28,6 +28,8 @@ class GatewayOptions:
     """Trackers that know other gateways."""
     state_dir: Path
     requests_max: int
+    limits_streams: bool
+    """The default limit only sheds load that a backend does not answer. One that the user has chosen counts all."""
     slots: int
     """The shared limit of backends that have none in the list; 0 for none."""
     queue_timeout_ns: int

@@ -99,7 +99,13 @@ class Gateway:
             stack.callback(feed.close)
         loading_ns = 0 if options.check is None else options.queue_timeout_ns
         self._router = Router(
-            (), options.requests_max, random.Random(), POLICIES[options.policy], options.slots, loading_ns
+            (),
+            options.requests_max,
+            random.Random(),
+            POLICIES[options.policy],
+            options.slots,
+            loading_ns,
+            options.limits_streams,
         )
         self._backends = BackendWatcher(options, feed, self._router, say, complain)
         self._certificate = None if options.certificate is None else CertificateFiles(*options.certificate)

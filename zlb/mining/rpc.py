@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from functools import partial
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
@@ -18,6 +19,7 @@ from zlb.core.limits import COOKIE_BYTES_MAX, RPC_ANSWER_BYTES_MAX, TEXT_BYTES_M
 from zlb.core.text_input import InputError, decode_lines
 from zlb.drivers.async_waits import in_daemon_thread
 from zlb.drivers.input_files import read_chunks
+from zlb.drivers.tls import make_client_context
 from zlb.mining.urls import ServerUrl
 
 TIMEOUT_S = 30.0
@@ -109,7 +111,9 @@ class NodeRpc:
 
     def _post(self, body: bytes, credentials: str, timeout_s: float) -> tuple[int, bytes]:
         url = self._url
-        connect: Any = HTTPSConnection if url.uses_tls else HTTPConnection
+        connect: Any = HTTPConnection
+        if url.uses_tls:
+            connect = partial(HTTPSConnection, context=make_client_context())
         secret = base64.b64encode(credentials.encode()).decode()
         headers = {"Authorization": f"Basic {secret}", "Content-Type": "application/json"}
         try:

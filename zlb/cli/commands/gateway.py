@@ -189,6 +189,7 @@ Examples:
     type=click.IntRange(1),
     metavar="N",
     default=REQUESTS_MAX,
+    show_default=f"{REQUESTS_MAX} that await their response headers",
     help="Concurrent requests per backend from this gateway. Further ones get 503.",
 )
 @option(
@@ -242,6 +243,7 @@ def gateway(quiet: bool, verbose: bool, **given: Any) -> None:
         trackers=given["tracker"],
         state_dir=shared.chosen_state_dir(),
         requests_max=given["max_requests"],
+        limits_streams=_is_given("max_requests"),
         slots=given["slots"] or 0,
         queue_timeout_ns=given["queue_timeout"],
         is_queue_timeout_given=_is_given("queue_timeout"),

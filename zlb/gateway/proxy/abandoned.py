@@ -12,7 +12,7 @@ from zlb.protocols.gateway.verdicts import Verdict
 
 
 class AbandonedRequest:
-    """A request without a client. Its connection is half-closed, which asks the backend to cancel it.
+    """A request without a client. Its connection stays open: most backends answer a close with a close, and work on.
 
     It ends at the response head, at a close or at `deadline`. Without a head, the backend gets `verdict`.
     """
@@ -31,11 +31,10 @@ class AbandonedRequest:
         self._deadline = deadline
         self._verdict = verdict
         connection.exchange = self
-        proxy.loop.call_soon(connection.half_close)  # the request's head may be waiting for this pass to end
 
     def on_response(self, reader: ResponseReader) -> None:
         if reader.response is not None:
-            self._verdict = Verdict.INCOMPLETE  # an error may only say that it was cancelled
+            self._verdict = Verdict.INCOMPLETE  # an error may only say that the upload was cut short
             self.abort()
 
     def on_upload(self) -> None:

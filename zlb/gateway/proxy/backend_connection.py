@@ -13,6 +13,7 @@ from weakref import WeakKeyDictionary
 
 from zlb.core import endpoints
 from zlb.core.limits import SECOND
+from zlb.drivers.tls import make_client_context
 from zlb.gateway.proxy.addresses import HostAddresses
 from zlb.gateway.proxy.connection import READ_BYTES, ProxyConnection
 from zlb.gateway.proxy.messages import MalformedMessage
@@ -163,7 +164,7 @@ class BackendConnections:
     @cached_property
     def tls(self) -> ssl.SSLContext:
         """Verifies the name and certificate of a backend against the system's store."""
-        context = ssl.create_default_context()
+        context = make_client_context()
         context.set_alpn_protocols(["http/1.1"])
         return context
 

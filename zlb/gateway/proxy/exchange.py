@@ -543,6 +543,10 @@ class HttpExchange:
         if self._state is AWAITING_HEAD and self._route.backend.slots and not self._request.is_websocket:
             deadline = self._active_at + proxy.idle_timeout_ns
             proxy.connections.add(AbandonedRequest(proxy, self._route, self._connection, deadline, verdict))
+            if self._is_uploading:  # the backend would wait for the rest
+                proxy.loop.call_soon(
+                    self._connection.half_close
+                )  # the head may be waiting for this pass to end
         else:
             self._release(verdict, self._measure_stall(now))
         self._end(now, CLIENT_LEFT)

@@ -152,6 +152,8 @@ class Backend:
     unready_until: int = 0
     in_flight: int = 0
     """The number of our requests whose response has not ended."""
+    limits_streams: bool = True
+    """Whether a request still counts against the gateway's limit once its response head has arrived."""
     websockets: int = 0
     """Our open WebSockets. They are no work that ends, so they count neither as load nor against a limit."""
     work_ns: int = 0
@@ -234,6 +236,11 @@ class Backend:
         self.work_ns += average_ns - request.cost_ns
         request.cost_ns = average_ns
         request.head_at = now
+
+    @property
+    def limited(self) -> int:
+        """How many of our requests count against the gateway's limit."""
+        return self.in_flight if self.limits_streams else len(self.requests)
 
     def release(self, number: int) -> Pending:
         """Stop counting a request, and return it."""

@@ -81,7 +81,7 @@ class BackendPool:
 
     def has_room(self, now: int, backend: Backend) -> bool:
         """Return whether a backend can take another request of a sticky session. A session leaves one that fails."""
-        if backend.in_flight >= self._requests_max or backend.find_fault(now, trusts_check=False):
+        if backend.limited >= self._requests_max or backend.find_fault(now, trusts_check=False):
             return False
         return not backend.is_down or self._is_all_down()
 
@@ -127,7 +127,7 @@ class BackendPool:
         is_all_down = have_most_failed = None  # computed at most once, and only if a backend is unhealthy
         for index in range(start - size, start):
             backend = ring[index]
-            if backend.is_draining or backend.in_flight >= requests_max or backend.address in avoided:
+            if backend.is_draining or backend.limited >= requests_max or backend.address in avoided:
                 continue
             if backend.is_down:
                 if is_all_down is None:

@@ -55,7 +55,7 @@ class Router:
     """A load balancer that chooses servers by `policy`. Each gets at most `requests_max` requests at a time from us.
 
     `slots` is the shared limit of servers that have none of their own. `SlotQueue` enforces those limits.
-    `loading_ns` is given if servers have health checks: see `Backend`.
+    `loading_ns` is given if servers have health checks: see `Backend`, also for `limits_streams`.
     """
 
     def __init__(
@@ -66,12 +66,14 @@ class Router:
         policy: GatewayPolicy = COOPERATIVE,
         slots: int = 0,
         loading_ns: int = 0,
+        limits_streams: bool = True,
     ) -> None:
         self.backends: dict[str, Backend] = {}
         self._removed: dict[str, Backend] = {}
         """Servers that had open requests when they left the list. Those still take slots, also if a server returns."""
         self._slots = slots
         self._loading_ns = loading_ns
+        self._limits_streams = limits_streams
         self.classes = RequestClasses()
         self.requests_max = requests_max
         self._rng = rng
@@ -143,6 +145,7 @@ class Router:
             backend.matches = settings.matches
             backend.host_headers = dict(settings.host_headers)
             backend.loading_ns = self._loading_ns
+            backend.limits_streams = self._limits_streams
             has_returned = backend.is_draining and backend.address not in self._draining
             if backend.address not in known or has_returned:
                 backend.await_check()

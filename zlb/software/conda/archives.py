@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from urllib.request import Request, urlopen
 
 from zlb.core import limits
+from zlb.drivers.tls import make_client_context
 from zlb.store.digests import SHA256, hash_file, read_through
 
 
@@ -46,7 +47,12 @@ class Downloader:
             return "zlb cannot use this kind of URL"
         request = Request(url, headers={"User-Agent": "zlb"})
         try:
-            with urlopen(request, timeout=limits.CONDA_SILENCE_SECONDS_MAX) as reply, path.open("wb") as file:
+            with (
+                urlopen(
+                    request, timeout=limits.CONDA_SILENCE_SECONDS_MAX, context=make_client_context()
+                ) as reply,
+                path.open("wb") as file,
+            ):
                 file.writelines(read_through(reply, limits.CONDA_CACHE_BYTES_MAX))
         except HTTPError as error:
             error.close()
