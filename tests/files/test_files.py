@@ -69,11 +69,12 @@ def test_what_is_no_file_is_named_and_left_out(server: FileServerProcess, tmp_pa
     (source / "link").symlink_to("f")
     (source / "up").symlink_to("..")
     os.mkfifo(source / "pipe")
-    assert run("put", str(source), at).stderr.count("left out") == 2
+    sent = run("put", str(source), at)
+    assert (sent.exit_code, sent.stderr.count("left out")) == (6, 2)
     assert sorted(os.listdir(server.directory / "d")) == ["f", "link"]
     (server.directory / "d/up").symlink_to("..")
     got = run("get", f"{at}/d", str(tmp_path / "got"))
-    assert (got.exit_code, got.stderr.count("left out")) == (0, 1)
+    assert (got.exit_code, got.stderr.count("left out")) == (6, 1)
     (server.directory / "d/out").symlink_to("../..")
     assert "a symbolic link" in run("cat", f"{at}/d/out").stderr
     assert "File name too long" in run("put", str(source / "f"), f"{at}/{'n/' * 3_000}n").stderr

@@ -192,14 +192,30 @@ def test_relative_local_paths_are_read_as_in_fsspec(remote, tmp_path_factory, mo
 @pytest.mark.parametrize("operation", ["put", "get", "cp"])
 @pytest.mark.parametrize(
     ("source", "copies"),
-    [("d/*/", ["s/t/b"]), ("d/s/*/", ["b"]), ("d/s/..", ["a", "s/t/b"]), (Path("d"), ["a", "b"])],
+    [("d/*/", ["s/t/b"]), ("d/s/*/", ["b"]), ("d/s/..", ["a", "s/t/b"]), (Path("d"), ["d/a", "d/s/t/b"])],
 )
-def test_layout_of_a_copied_tree(remote, exported, monkeypatch, caplog, operation, source, copies):
+def test_layout_of_a_copied_tree(remote, exported, monkeypatch, operation, source, copies):
     monkeypatch.chdir(exported)
     remote.pipe({"d/a": b"a", "d/s/t/b": b"b"})
     getattr(remote, operation)(source, "copy/", recursive=True)
     assert remote.find("copy") == [f"/copy/{name}" for name in copies]
-    assert ("pass a str" in caplog.text) == isinstance(source, Path)
+
+
+@pytest.mark.parametrize("operation", ["put", "get", "cp"])
+def test_a_path_object_is_copied_like_its_text(remote, exported, monkeypatch, operation):
+    monkeypatch.chdir(exported)
+    remote.pipe({"d/a": b"a", "d/s/b": b"b"})
+    getattr(remote, operation)(Path("d/a"), Path("single"))
+    getattr(remote, operation)(Path("d"), Path("tree"), recursive=True)
+    assert remote.cat("single") == b"a"
+    assert remote.find("tree") == ["/tree/a", "/tree/s/b"]
+
+
+def test_touch_without_truncating_updates_the_time(remote, exported):
+    remote.pipe("heartbeat", b"alive")
+    os.utime(exported / "heartbeat", (0, 0))
+    remote.touch("heartbeat", truncate=False)
+    assert remote.cat("heartbeat") == b"alive" and remote.modified("heartbeat").year > 2000
 
 
 def test_the_only_file_below_dots_keeps_its_name(remote):

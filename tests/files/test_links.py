@@ -176,6 +176,33 @@ def test_the_commands_keep_a_link_to_a_directory(zlb, remote, url, exported, tab
     assert (table / "part").is_symlink() and (tmp_path / "table/a").is_symlink()
 
 
+def test_get_brings_linked_files_and_fails_for_other_links(zlb, url, table, tmp_path):
+    got = zlb("files", "get", f"{url}/table", str(tmp_path))
+    assert (got.code, got.err.count("left out")) == (6, 1)
+    assert contents(tmp_path / "table") == {"a": b"table/a", "b": b"old/b"}
+    (table / "part").unlink()
+    assert zlb("files", "get", f"{url}/table", str(tmp_path)).code == 0
+
+
+def test_no_copy_of_a_tree_replaces_a_link_to_a_file(zlb, url, exported, table, tmp_path):
+    (table / "part").unlink()
+    write_files(tmp_path, "mine", "table/b")
+    (tmp_path / "table/a").symlink_to("../mine")
+    assert zlb("files", "get", f"{url}/table", str(tmp_path)).code == 6
+    assert (tmp_path / "table/a").is_symlink() and (tmp_path / "table/b").read_text() == "old/b"
+    (tmp_path / "table/b").write_text("newer")
+    assert zlb("files", "put", str(tmp_path / "table"), f"{url}/").code == 6
+    assert (table / "b").is_symlink() and (table / "a").read_text() == "mine"
+
+
+def test_an_upload_through_fsspec_leaves_out_no_linked_directory(remote, exported, tmp_path):
+    write_files(tmp_path, "model/config", "blobs/weights")
+    (tmp_path / "model/blobs").symlink_to("../blobs")
+    assert error_of(remote.put, str(tmp_path / "model"), "copy", recursive=True) == "ELOOP"
+    remote.put(str(tmp_path / "model/blobs"), "named", recursive=True)
+    assert contents(exported) == {"named": None, "named/weights": b"blobs/weights"}
+
+
 def test_a_link_to_a_directory_can_be_switched(remote, table):
     (table / "new").symlink_to("../old")
     remote.mv("table/new", "table/part")
@@ -222,7 +249,7 @@ def test_nothing_is_changed_through_a_link(remote, exported, table, tmp_path):
     assert error_of(remote.mv, "table/b", "old/b") == "EINVAL"
     assert error_of(remote.cp, "table", "copy", recursive=True) == "ELOOP"
     assert error_of(remote.get, "table", str(tmp_path), recursive=True) == "ELOOP"
-    remote.pipe("table/b", b"replaces the link")
+    assert error_of(remote.pipe, "table/b", b"new") == error_of(remote.cp, "table/a", "table/b") == "ELOOP"
     remote.mv("table/*", "moved/", recursive=True)
     assert (exported / "moved/part").is_symlink()
     remote.rm("moved", recursive=True)

@@ -88,10 +88,18 @@ def test_a_crash_keeps_the_old_content_and_saves_the_log(run, exported):
 log = open_file("log", "a")
 log.write("diverged")
 leave_open("result")
+fresh = open_file("fresh", "w")
+fresh.write("rows")
 raise ValueError
 """
     assert run(code, exit_code=1) == ["/result"]
-    assert contents(exported) == {"result": b"result", "log": b"diverged"}
+    (kept,) = exported.glob(".result.unsaved-*")
+    assert contents(exported) == {
+        "result": b"result",
+        kept.name: b"today",
+        "fresh": b"rows",
+        "log": b"diverged",
+    }
 
 
 def test_an_exception_that_was_only_shown_is_no_crash(run, exported):

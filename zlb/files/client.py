@@ -192,7 +192,8 @@ class FileClient:
     def open(self, path: Path, mode: str = "r", **text: Any) -> IO[Any]:
         """Open a file as the built-in `open` does, with the same modes; `text` is for `io.TextIOWrapper`.
 
-        With `w` and `x`, the old content stays until the first `flush` or `close`, and if the writer fails before.
+        With `w` and `x`, the old content stays until the first `flush` or `close`. If an exception leaves the `with`
+        block before that, old content is kept beside the new, and `OSError` is raised.
 
         A file with hard links or in a read-only directory is staged on the client and then copied in place, so a
         failure during that copy can leave mixed content. Modes `a` and `r+`, `open_raw` and
@@ -308,7 +309,6 @@ class FileClient:
             return buffered if "b" in mode else StagedText(buffered, **text)
         except BaseException as error:  # such as an unknown encoding
             raw.abort(error)
-            raw.close()
             raise
 
     def _ask(self, operation: files.Operation, name: Path | None) -> FileResult | None:

@@ -25,14 +25,14 @@ from zlb.drivers.system.directories import cache_directory
 from zlb.drivers.system.errors import os_error
 from zlb.drivers.system.raw_files import FILE_TIME_STEP_NS
 from zlb.files.client import FileClient
-from zlb.files.permissions import is_mode_lost
+from zlb.files.permissions import Unreplaceable, is_mode_lost, refuse_link
 from zlb.files.transfers import OnProgress, download, has_same_content, upload
 from zlb.files.trees import Batch, LocalTree, RemoteTree, TreeEntry
 
 __all__ = ["get", "put"]
 
 OnSkip = Callable[[Path, OSError | None], None]
-"""Called with the local path of an entry that is not copied, and the error; None for a link, pipe or device."""
+"""Called with the local path of an entry that is not copied, and the error; None if it is no file or directory."""
 Level = dict[bytes, dict[bytes, TreeEntry]]
 """The directories of one depth and their entries. A relative path is empty or begins with a slash."""
 MODES_LOST = (
@@ -53,7 +53,7 @@ def get(
     """Copy a remote file or directory to `target`, or into it if it is a directory.
 
     `path` is bytes, and `target` a `Path`. It calls `on_progress(done, size)`, and `on_skip(path, error)` for each
-    entry that is not copied. The error is None for a link, pipe or device.
+    entry that is not copied. The error is None for a pipe, a device, or a link that leads to no readable file.
 
     A directory that the same copy created earlier is updated instead, unless `into`. Raises `OSError`, or `ZlbError`
     (USAGE) if the target lies inside the source, or is a device or pipe.
@@ -110,6 +110,8 @@ def put(
 class _TreeCopy(ABC):
     """One copy of a file or tree. Subclasses choose the direction."""
 
+    _reads_remote = False
+
     def __init__(
         self, client: FileClient, source: bytes, target: bytes, on_progress: OnProgress, on_skip: OnSkip
     ) -> None:
@@ -118,7 +120,7 @@ class _TreeCopy(ABC):
         self._target = target
         self._on_progress = on_progress
         self._on_skip = on_skip
-        self._remote = RemoteTree(client)
+        self._remote = RemoteTree(client, follows_links=self._reads_remote)
         self._reader, self._writer = self._trees()
         self._pending: dict[bytes, TreeEntry] = {}
         """The files that remain to be copied, by relative path."""
@@ -133,7 +135,7 @@ class _TreeCopy(ABC):
 
     @abstractmethod
     def _copy_file(self, relative: bytes) -> None:
-        """Copy one file. An unreadable source is skipped; an error at the target ends the copy."""
+        """Copy one file. An unreadable source or an `Unreplaceable` target is skipped; other errors end the copy."""
 
     def run(self, name: bytes, into: bool) -> None:
         record = TargetRecord(repr((self._client.endpoint, self._source, self._target)))
@@ -264,18 +266,10 @@ class _TreeCopy(ABC):
                 self._on_skip(self._local_path(relative), os_error(number))
             elif old and old.kind is FileKind.OTHER:  # a device, pipe or socket
                 self._on_skip(self._local_path(relative), os_error(errno.EEXIST))
-            elif old and old.kind is FileKind.SYMLINK and (refusal := self._check_link(relative)):
-                self._on_skip(self._local_path(relative), refusal)
+            elif old and old.kind is FileKind.SYMLINK:
+                self._on_skip(self._local_path(relative), refuse_link(None))
             else:
                 yield relative, entry, old
-
-    def _check_link(self, relative: bytes) -> OSError | None:
-        """Return why a file must not replace this link in the target."""
-        try:
-            self._writer.refuse_linked_directory(self._target + relative)
-        except IsADirectoryError as error:
-            return error
-        return None
 
     def _is_current(self, relative: bytes, entry: TreeEntry, old: TreeEntry) -> bool:
         is_same_time = abs(old.modified_ns - entry.modified_ns) < FILE_TIME_STEP_NS
@@ -326,6 +320,8 @@ class _TreeCopy(ABC):
 class _Download(_TreeCopy):
     """A copy from the server to this machine."""
 
+    _reads_remote = True
+
     def _trees(self) -> tuple[RemoteTree, LocalTree]:
         return self._remote, LocalTree()
 
@@ -336,7 +332,7 @@ class _Download(_TreeCopy):
         try:
             download(self._client, self._source + relative, self._local_path(relative), self._report)
         except OSError as error:
-            if not isinstance(error.filename, bytes):
+            if not (isinstance(error.filename, bytes) or isinstance(error, Unreplaceable)):
                 raise
             self._on_skip(self._local_path(relative), error)
 
@@ -368,7 +364,7 @@ class _Upload(_TreeCopy):
         try:
             upload(self._client, source, self._target + relative, self._report, self._remote.has_batches)
         except OSError as error:
-            if not isinstance(error.filename, str):
+            if not (isinstance(error.filename, str) or isinstance(error, Unreplaceable)):
                 raise
             self._on_skip(source, error)
 

@@ -40,7 +40,7 @@ class DryRun(Listings):
         self.files: list[Pair] = []
         """The same without directories."""
         self.links: list[str] = []
-        """The remote sources that are links."""
+        """The remote sources that are links, and the local ones that are links to directories."""
         self._listed: dict[str, Info] = {}
         """Saves a round trip for each file of a tree."""
 
@@ -63,6 +63,8 @@ class DryRun(Listings):
         self.pairs.append(pair)
         if not os.path.isdir(lpath):
             self.files.append(pair)
+        elif os.path.islink(lpath):
+            self.links.append(self._normalize(lpath))
 
     def refuse_links(self, allowed: Iterable[Any] = ()) -> None:
         """Raise `OSError` if one of the sources is a link, unless its path is among `allowed`."""
@@ -138,6 +140,7 @@ def pair_copies(
     if isinstance(source, list) and isinstance(target, list):
         check_lengths(source, target)
         return source, target
+    source, target = spell_path(source), spell_path(target)
     paths = expand(reader, source, use, recursive, maxdepth)
     is_single = isinstance(source, str)
     if is_single and (not recursive or maxdepth is not None):
@@ -146,8 +149,6 @@ def pair_copies(
         return [], []
     if not isinstance(target, str):
         return pair_copies(reader, paths, writer, list(target), recursive, maxdepth, use)
-    if isinstance(source, os.PathLike) and recursive and reader.isdir(source):
-        log.warning("the files of %r are copied without their directories: pass a str", source)
     layout = paths
     if not is_single:
         keeps_name = True
@@ -166,6 +167,11 @@ def pair_copies(
         if ".." in PurePath(path.removeprefix(top)).parts:  # on Windows, also within a name with backslashes
             raise ValueError(f"{path!r} would lie outside {target!r}")
     return paths, targets
+
+
+def spell_path(path: Any) -> Any:
+    """Return a `Path` as text, and anything else, such as a list, as it is."""
+    return os.fspath(path) if isinstance(path, os.PathLike) else path
 
 
 def check_lengths(sources: list[Any], targets: list[Any]) -> None:

@@ -136,6 +136,10 @@ class FileContents(ABC):
                     if self.quota is not None:
                         self.quota.count_soon()
                     return describe(os.fstat(fd), handle)
+            case files.SetModified(handle, modified_ns):
+                with self._file(handle, writing=True) as fd:
+                    os.utime(fd, ns=(modified_ns, modified_ns))
+                    return describe(os.fstat(fd), handle)
             case files.SyncFile(handle):
                 with self._file(handle) as fd:
                     sync_file(fd)

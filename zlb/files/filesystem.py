@@ -9,7 +9,7 @@ import errno
 import io
 import logging
 import os
-from contextlib import ExitStack
+import time
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -22,7 +22,7 @@ from fsspec.implementations.local import LocalFileSystem, make_path_posix
 from fsspec.utils import isfilelike
 
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.core.files import Attributes, FileKind
+from zlb.core.files import Attributes, FileKind, SetModified
 from zlb.drivers.file_names import encode_name
 from zlb.drivers.system.errors import os_error
 from zlb.files.address import SCHEME, show_address
@@ -198,7 +198,7 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
         **options: Any,
     ) -> None:
         """Download files or trees. Nothing is copied if two files would get the same name."""
-        lpath = make_path_posix(lpath) if isinstance(lpath, str) else lpath
+        lpath = make_path_posix(lpath) if isinstance(lpath, str | os.PathLike) else lpath
         plan = DryRun(self, follows_links=True)
         plan.get(*pair_copies(plan, rpath, LocalFileSystem(), lpath, recursive, maxdepth))
         if recursive:
@@ -216,9 +216,11 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
         **options: Any,
     ) -> None:
         """Upload files or trees. Nothing is copied if two files would get the same name."""
-        lpath = make_path_posix(lpath) if isinstance(lpath, str) else lpath
+        lpath = make_path_posix(lpath) if isinstance(lpath, str | os.PathLike) else lpath
         plan = DryRun(self, follows_links=True)
         plan.put(*pair_copies(LocalFileSystem(), lpath, plan, rpath, recursive, maxdepth))
+        if recursive:
+            plan.refuse_links(allowed=map(make_path_posix, lpath if isinstance(lpath, list) else [lpath]))
         check_distinct_targets(plan.files)
         super().put(*unzip(plan.pairs), callback=callback, **options)
 
@@ -360,11 +362,13 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
                 self.rm_file(source)
 
     def touch(self, path: str, truncate: bool = True, **options: Any) -> None:
-        """Create an empty file. With `truncate` false, keep one that exists."""
+        """Create an empty file. With `truncate` false, one that exists only gets the present time."""
         path = self._strip_protocol(path)
         found = self.create(path)
         if truncate:
             self.client.resize(found.handle, 0, path)
+        else:
+            self.client.connection.ask(SetModified(found.handle, time.time_ns()), path)
 
     def created(self, path: str) -> datetime:
         """Return when the file was created."""
@@ -407,13 +411,15 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
             return super().open(path, mode, block_size, cache_options, compression, **options)
         text = {key: options.pop(key) for key in ("encoding", "errors", "newline") if key in options}
         binary_mode = mode if "b" in mode else mode.replace("t", "") + "b"
-        with ExitStack() as opened:
-            file = opened.enter_context(super().open(path, binary_mode, block_size, cache_options, **options))
+        raw = file = super().open(path, binary_mode, block_size, cache_options, **options)
+        try:
             if codec := get_compression(self._strip_protocol(path), compression):
                 file = CompressedWriter(compr[codec](file, mode=mode[0]), file)
             if "b" not in mode:
                 file = io.TextIOWrapper(file, **text)
-            opened.pop_all()
+        except BaseException:  # such as an unknown encoding
+            raw.discard()
+            raise
         return file
 
     def _open(

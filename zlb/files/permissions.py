@@ -7,6 +7,7 @@ resumed and updated.
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 import sys
@@ -17,6 +18,34 @@ from zlb.drivers.system.raw_files import O_NOFOLLOW, O_NONBLOCK
 
 ALL_BITS = 0o777
 DEFAULT_FILE_MODE = 0o666
+
+
+class Unreplaceable(OSError):
+    """A target that a rename would replace, although `cp` would fail or write to another file."""
+
+
+class WriteProtected(Unreplaceable, PermissionError):
+    """A file that its writer may not open for writing."""
+
+
+def refuse_link(shown: str | bytes | None) -> Unreplaceable:
+    return Unreplaceable(errno.ELOOP, "a symbolic link: write to its target, or remove the link first", shown)
+
+
+def refuse_protected(shown: str | bytes | None) -> WriteProtected:
+    return WriteProtected(errno.EACCES, "the file is write-protected", shown)
+
+
+def check_replaceable(target: bytes, directory: int | None = None) -> None:
+    """Raise `Unreplaceable` if new content must not take the name of a local `target`."""
+    try:
+        found = fresh_stat(target, dir_fd=directory, follow_symlinks=False)
+    except FileNotFoundError:
+        return
+    if stat.S_ISLNK(found.st_mode):
+        raise refuse_link(os.fsdecode(target))
+    if stat.S_ISREG(found.st_mode) and not os.access(target, os.W_OK, dir_fd=directory):
+        raise refuse_protected(os.fsdecode(target))
 
 
 def partial_mode(mode: int) -> int:

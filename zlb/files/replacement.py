@@ -5,15 +5,38 @@ from __future__ import annotations
 import errno
 import logging
 import posixpath
+import secrets
+import stat
 import sys
+from typing import Self
 
 from zlb.core import files
 from zlb.core.files import Attributes
 from zlb.drivers.file_names import decode_name, partial_name
 from zlb.files.connection import FileConnection
-from zlb.files.permissions import DEFAULT_FILE_MODE, partial_mode
+from zlb.files.permissions import (
+    DEFAULT_FILE_MODE,
+    Unreplaceable,
+    partial_mode,
+    refuse_link,
+    refuse_protected,
+)
 
 log = logging.getLogger(__name__)
+KEPT_NAME_BYTES = 200
+"""So much of a file's name appears in that of its unsaved content, which must not get too long."""
+
+
+class Unsaved(OSError):
+    """An exception has interrupted the writer of a file, whose old and new content both exist now."""
+
+    @classmethod
+    def explain(cls, name: str | bytes, kept: str, interruption: BaseException) -> Self:
+        why = (
+            f"{type(interruption).__name__} has interrupted the writer, so the file keeps its old content, and the new "
+            f"content is in {kept!r}. To replace the file, catch that exception inside the with block"
+        )
+        return cls(errno.ECANCELED, why, name)
 
 
 class Replacement:
@@ -24,6 +47,14 @@ class Replacement:
         self._partial = posixpath.join(posixpath.dirname(path), partial_name())
         self._created: dict[bytes, files.Handle] = {}
         """The files that `discard` has to remove."""
+        self._mode: int | None = None
+        """What `inspect` has found."""
+
+    def inspect(self, connection: FileConnection) -> int:
+        """Return the permissions of the new content. Raise `OSError` if the file must not be replaced."""
+        if self._mode is None:
+            self._mode = narrow_remote_mode(connection, DEFAULT_FILE_MODE, self._path, self._name)
+        return self._mode
 
     def reserve(self, connection: FileConnection) -> None:
         """Create `path` as an empty file. Raise `FileExistsError` if it exists."""
@@ -31,17 +62,41 @@ class Replacement:
 
     def begin(self, connection: FileConnection) -> files.Handle:
         """Create the temporary file, as private as the file that it will replace."""
-        mode = narrow_remote_mode(connection, DEFAULT_FILE_MODE, self._path, self._name)
-        return self._create(connection, self._partial, partial_mode(mode))
+        return self._create(connection, self._partial, partial_mode(self.inspect(connection)))
 
-    def commit(self, connection: FileConnection) -> files.Handle | None:
-        """Rename the temporary file and return its new handle; None if it was discarded."""
+    def commit(
+        self, connection: FileConnection, interruption: BaseException | None = None
+    ) -> files.Handle | None:
+        """Rename the temporary file and return its new handle; None if it was discarded.
+
+        After an `interruption` of the writer, nobody can tell whether the content is complete: the program may expect
+        that exception. It is saved unless that would destroy older content. Then keep both, and raise `Unsaved`.
+        """
         if (handle := self._created.get(self._partial)) is None:
             return None
+        if interruption is not None and self.has_older_content(connection):
+            kept = self._name_unsaved()
+            connection.ask(files.RenameFile(self._partial, kept, handle), self._name)
+            del self._created[self._partial]
+            raise Unsaved.explain(self._name, decode_name(kept), interruption) from interruption
         renamed = connection.ask(files.RenameFile(self._partial, self._path, handle), self._name)
         assert isinstance(renamed, Attributes)
         self._created.clear()
         return renamed.handle
+
+    def has_older_content(self, connection: FileConnection) -> bool:
+        try:
+            existing = connection.ask(files.Lookup(self._path), self._name)
+        except FileNotFoundError:
+            return False
+        assert isinstance(existing, Attributes)
+        return existing.size > 0
+
+    def _name_unsaved(self) -> bytes:
+        """The leading dot hides it from readers that take a whole directory for one table."""
+        directory, name = posixpath.split(self._path)
+        start = name[:KEPT_NAME_BYTES].decode(errors="ignore")
+        return posixpath.join(directory, f".{start}.unsaved-{secrets.token_hex(4)}".encode())
 
     def discard(self, connection: FileConnection) -> None:
         """Remove what was created and not committed."""
@@ -68,8 +123,14 @@ def narrow_remote_mode(connection: FileConnection, mode: int, path: bytes, shown
     assert isinstance(existing, Attributes)
     if existing.kind is files.FileKind.SYMLINK:
         refuse_linked_directory(connection, path, shown)
-        log.warning("the symbolic link %r is replaced, and its target stays unchanged", decode_name(path))
-    return mode & existing.mode if existing.kind is files.FileKind.FILE else mode
+        raise refuse_link(shown)
+    if existing.kind is not files.FileKind.FILE:
+        return mode
+    if not existing.mode & stat.S_IWUSR:  # the server checks at the end, but by then all has been sent
+        (opened,) = connection.try_all([files.CreateFile(path, exclusive=False)])
+        if isinstance(opened, PermissionError):
+            raise refuse_protected(shown)
+    return mode & existing.mode
 
 
 def refuse_linked_directory(connection: FileConnection, link: bytes, shown: str | bytes) -> None:
@@ -82,7 +143,7 @@ def refuse_linked_directory(connection: FileConnection, link: bytes, shown: str 
     is_broken = isinstance(target, OSError) and target.errno == errno.ENOLINK
     if not (is_file or is_broken):
         why = "a symbolic link that may lead to a directory: name that directory, or remove the link first"
-        raise OSError(errno.EISDIR, why, shown)
+        raise Unreplaceable(errno.EISDIR, why, shown)
 
 
 def remove_leftover(connection: FileConnection, path: bytes, handle: files.Handle) -> None:

@@ -48,7 +48,7 @@ from zlb.files.file_batches import read_batch, write_batch
 from zlb.files.file_contents import FileContents, describe, handle_key
 from zlb.files.key_filter import KeyFilter
 from zlb.files.links import LinkResolver
-from zlb.files.permissions import settle_mode
+from zlb.files.permissions import check_replaceable, settle_mode
 from zlb.files.quota import Quota
 from zlb.store.versions import Signature, sign_contents
 
@@ -142,10 +142,6 @@ class SharedDirectory(FileContents):
                 return self._list(self._resolve(path, follow), after, count)
             case files.ReadFiles() | files.WriteFiles():
                 return self._perform_batch(operation)
-            case files.SetModified(handle, modified_ns):
-                with self._file(handle, writing=True) as fd:
-                    os.utime(fd, ns=(modified_ns, modified_ns))
-                    return describe(os.fstat(fd), handle)
             case (
                 files.CreateFile()
                 | files.MakeDirectory()
@@ -211,6 +207,7 @@ class SharedDirectory(FileContents):
                 self._require(new_parent, new_name, handle)  # done before a restart, or not found either
                 return
             if is_partial(name) and split_path(path)[:-1] == split_path(to)[:-1]:
+                check_replaceable(new_name, parent)
                 settle_mode(name, new_name, mode, parent)
             replaced = None
             with self._renaming:

@@ -2,7 +2,8 @@
 
 The built-in `open` truncates at once, so a writer that fails has destroyed the old content. Publishing only on close
 would hide a log from its readers. So writes are staged until the first `flush` or `close`, and go to the file itself
-from then on. Staged content is discarded if a write fails or an exception leaves the file's own `with` block.
+from then on. Staged content is discarded if a write fails. If an exception leaves the file's own `with` block, it
+replaces no older content: see `Replacement.commit`.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import Any, cast
 from zlb.core.files import Handle
 from zlb.core.limits import FILE_PIECE_BYTES
 from zlb.files.connection import FileConnection
-from zlb.files.replacement import Replacement, find_new_failure, is_failure, warn_unsaved
+from zlb.files.replacement import Replacement, Unsaved, find_new_failure, is_failure, warn_unsaved
 
 
 class StagedFile(io.RawIOBase):
@@ -40,6 +41,7 @@ class StagedFile(io.RawIOBase):
         """None if the content is staged locally."""
         self._is_staged = False
         self._failure: BaseException | None = None
+        self._interruption: BaseException | None = None
         self._earlier_error = sys.exception()
 
     def begin(self, existing: Handle | None, has_links: bool) -> None:
@@ -77,7 +79,7 @@ class StagedFile(io.RawIOBase):
     def write(self, data: Any) -> int | None:
         try:
             return self._file.write(data)
-        except BaseException as error:
+        except Exception as error:  # after a Ctrl-C, the buffer repeats the write
             self._failure = error
             raise
 
@@ -89,14 +91,18 @@ class StagedFile(io.RawIOBase):
 
     def on_flush(self) -> None:
         """Publish, but not during exception handling: pandas and zipfile flush while a failure unwinds them."""
-        if find_new_failure(self._earlier_error) is None:
+        if self._interruption is None and find_new_failure(self._earlier_error) is None:
             self._publish()
 
-    def abort(self, error: BaseException | None) -> None:
-        """Close without publishing, if `error` is a failure and the content is still staged."""
-        if self._is_staged and is_failure(error):
-            self._failure = error
-            self.close()
+    def on_exit(self, error: BaseException | None) -> None:
+        """Note how the file's own `with` block ends."""
+        if is_failure(error):
+            self._interruption = error
+
+    def abort(self, error: BaseException) -> None:
+        """Close without publishing."""
+        self._failure = error
+        self.close()
 
     def close(self) -> None:
         if self.closed:
@@ -105,7 +111,7 @@ class StagedFile(io.RawIOBase):
             self._publish()
         finally:
             super().close()
-            if self._is_staged:
+            if self._is_staged and not isinstance(self._failure, Unsaved):
                 warn_unsaved(self.name, self._failure)
             if self._is_staged and self._partial is not None:
                 io.RawIOBase.close(self._file)  # without waiting for a sync
@@ -130,7 +136,7 @@ class StagedFile(io.RawIOBase):
             return None
         self._file.close()
         try:
-            return self._replacement.commit(self._connect())
+            return self._replacement.commit(self._connect(), self._interruption)
         except PermissionError:  # another user's file in a sticky directory
             if self._existing is None:
                 raise
@@ -139,11 +145,20 @@ class StagedFile(io.RawIOBase):
 
     def _copy_in_place(self) -> Handle:
         assert self._existing is not None
+        if self._interruption is not None and self._replacement.has_older_content(self._connect()):
+            raise Unsaved.explain(self.name, self._keep_locally(), self._interruption) from self._interruption
         with self._file as staged, self._open_handle(self._existing) as target:
             target.truncate(staged.seek(0, os.SEEK_END))  # exceeds a quota before anything is overwritten
             staged.seek(0)
             shutil.copyfileobj(staged, target, FILE_PIECE_BYTES)
         return self._existing
+
+    def _keep_locally(self) -> str:
+        """Copy the staged content to a file of this machine, and return its path."""
+        with tempfile.NamedTemporaryFile(prefix="zlb-unsaved-", delete=False) as kept:
+            self._file.seek(0)
+            shutil.copyfileobj(self._file, kept, FILE_PIECE_BYTES)
+        return kept.name
 
 
 class StagedBuffer(io.BufferedWriter):
@@ -156,7 +171,7 @@ class StagedBuffer(io.BufferedWriter):
         self.raw.on_flush()
 
     def __exit__(self, *error: Any) -> None:
-        self.raw.abort(error[1])
+        self.raw.on_exit(error[1])
         self.close()
 
 
@@ -170,7 +185,7 @@ class StagedRandomBuffer(io.BufferedRandom):
         self.raw.on_flush()
 
     def __exit__(self, *error: Any) -> None:
-        self.raw.abort(error[1])
+        self.raw.on_exit(error[1])
         self.close()
 
 
@@ -178,5 +193,5 @@ class StagedText(io.TextIOWrapper):
     """The text layer over either buffer."""
 
     def __exit__(self, *error: Any) -> None:
-        cast(StagedBuffer, self.buffer).raw.abort(error[1])
+        cast(StagedBuffer, self.buffer).raw.on_exit(error[1])
         self.close()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import secrets
 from collections.abc import Iterable, Iterator
@@ -11,10 +10,9 @@ from typing import NamedTuple
 
 from zlb.core import files
 from zlb.core.files import Attributes, FileBatch, FileKind, Listing, SmallFile
-from zlb.core.limits import LISTING_ENTRIES_MAX
+from zlb.core.limits import FILE_PATH_BYTES_MAX, LISTING_ENTRIES_MAX
 from zlb.drivers.file_names import partial_name
 from zlb.drivers.system.birth_times import birth_time_ns
-from zlb.drivers.system.errors import os_error
 from zlb.drivers.system.fresh_status import fresh_lexists, fresh_stat
 from zlb.drivers.system.raw_files import (
     O_NOFOLLOW,
@@ -23,8 +21,8 @@ from zlb.drivers.system.raw_files import (
 from zlb.files.client import FileClient
 from zlb.files.file_batches import read_small_file, write_partial
 from zlb.files.file_contents import KINDS
-from zlb.files.permissions import ALL_BITS, directory_mode, settle_mode
-from zlb.files.replacement import refuse_linked_directory, remove_leftover
+from zlb.files.permissions import ALL_BITS, Unreplaceable, directory_mode, settle_mode
+from zlb.files.replacement import remove_leftover
 
 Batch = list[tuple[bytes, int]]
 """Paths and sizes of small files that fit in one message."""
@@ -42,11 +40,6 @@ class TreeEntry(NamedTuple):
 
 class LocalTree:
     """This machine's files. Errors name paths as `str`; those of a server name them as `bytes`."""
-
-    def refuse_linked_directory(self, link: bytes) -> None:
-        """Raise `IsADirectoryError` if it may lead to a directory."""
-        if os.path.isdir(link):
-            raise os_error(errno.EISDIR)
 
     def identify(self, path: bytes) -> tuple[int, int] | None:
         """Return the inode and birth time of a directory, or None if `path` is not one."""
@@ -106,6 +99,7 @@ class LocalTree:
     def write_batches(self, batches: Iterable[list[SmallFile]]) -> Iterator[bool]:
         """Replace each file atomically. Yield whether each batch was written."""
         for batch in batches:
+            is_written = True
             for file in batch:
                 parent, slash, name = file.path.rpartition(b"/")
                 key = f"{name!r} {len(file.data)} {file.modified_ns} {file.mode}"
@@ -114,28 +108,27 @@ class LocalTree:
                     write_partial(partial, file.path, file)
                     settle_mode(partial, file.path, file.mode)
                     os.replace(partial, file.path)
+                except Unreplaceable:  # the caller copies each on its own, which reports the cause
+                    is_written = False
                 except BaseException as error:
                     with suppress(OSError):  # it may not have been created
                         os.unlink(partial)
                     if isinstance(error, OSError):
                         error.filename = os.fsdecode(file.path)
                     raise
-            yield True
+            yield is_written
 
 
 class RemoteTree:
-    """A server's files. Requests are pipelined."""
+    """A server's files. Requests are pipelined. Listings show a link to a file as that file if it `follows_links`."""
 
-    def __init__(self, client: FileClient) -> None:
+    def __init__(self, client: FileClient, follows_links: bool = False) -> None:
+        self._follows_links = follows_links
         self._client = client
         self.has_batches = False
         """Whether a listing has announced `ReadFiles`, `WriteFiles` and `SetModified`."""
         self.ignores_modes = False
         """Whether `probe` has found that the server does not store permissions."""
-
-    def refuse_linked_directory(self, link: bytes) -> None:
-        """Raise `IsADirectoryError` if it may lead to a directory."""
-        refuse_linked_directory(self._client.connection, link, link)
 
     def identify(self, path: bytes) -> tuple[int, int] | None:
         """Return the inode and birth time of a directory, or None if `path` is not one."""
@@ -174,7 +167,23 @@ class RemoteTree:
             items = list(listing.entries)
             if listing.more:
                 items += self._client.list(path, after=items[-1].name if items else b"")
-            yield {item.name: _to_entry(item.attributes) for item in items}
+            entries = {item.name: _to_entry(item.attributes) for item in items}
+            if self._follows_links:
+                entries.update(self._follow_links(path, entries))
+            yield entries
+
+    def _follow_links(self, directory: bytes, entries: dict[bytes, TreeEntry]) -> dict[bytes, TreeEntry]:
+        """Return the files that its links lead to. As on this machine, no link to a directory is followed."""
+        room = FILE_PATH_BYTES_MAX - len(directory)
+        links = [
+            name for name, entry in entries.items() if entry.kind is FileKind.SYMLINK and len(name) < room
+        ]
+        lookups = (files.Lookup(directory + b"/" + name, files.Follow.ALL) for name in links)
+        return {
+            name: _to_entry(target)
+            for name, target in zip(links, self._client.connection.try_all(lookups), strict=True)
+            if isinstance(target, Attributes) and target.kind is FileKind.FILE
+        }
 
     def make_directories(self, modes: dict[bytes, int]) -> None:
         """Create directories whose parents exist, given the modes of their sources by path."""

@@ -21,6 +21,7 @@ from weakref import WeakValueDictionary
 from fsspec.spec import AbstractBufferedFile
 
 from zlb.files.callers import FORKED_CHILD, is_called_by
+from zlb.files.replacement import Unsaved
 from zlb.private_interfaces import register_at_exit
 
 _writers = WeakValueDictionary[int, AbstractBufferedFile]()
@@ -56,16 +57,16 @@ def _save_after_threads() -> None:
 
 
 def save_unclosed() -> None:
-    """After an uncaught exception, files that would be replaced keep their old content instead."""
+    """An uncaught exception counts as an interruption of each writer: see `Replacement.commit`."""
     for file in list(_writers.values()):
         if file.closed:
             continue
-        if file.mode != "ab" and _has_crashed():
-            file.discard()
-            _report(f"{file.path!r} was not saved: it was still open when the program failed")
-            continue
+        if _has_crashed():
+            file.interruption = sys.last_value
         try:
             _close_outside_in(file, set())
+        except Unsaved as error:
+            _report(f"{file.path!r} was still open when the program failed: {error.strerror}")
         except Exception as error:  # noqa: BLE001 - the file's wrappers are anybody's code
             _report(f"{file.path!r} was still open at exit, and cannot be saved: {error!r}")
             sys.stderr = _FailingStream(sys.stderr)

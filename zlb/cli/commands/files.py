@@ -69,8 +69,8 @@ def _choose_access(given: dict[str, Any]) -> ServerAccess:
 def files() -> None:
     """Share a directory, and use the files of other machines: zlb://HOST/path.
 
-    get and put report and skip unreadable files, and the exit code is then 6. Directory copies skip files of equal
-    size and modification time.
+    get and put follow links to files. They report what they leave out, and the exit code is then 6. Directory copies
+    skip files of equal size and modification time.
     """
 
 
@@ -350,13 +350,13 @@ def _remote(address: str) -> Iterator[tuple[FileClient, bytes]]:
 
 @contextmanager
 def _report_skipped() -> Iterator[Callable[[Path | str, OSError | None], None]]:
-    """Print each entry that a copy skips, and fail at the end if any was skipped because of an error."""
+    """Print each entry that a copy skips, and fail at the end if there was any."""
     failures = 0
 
     def on_skip(path: Path | str, error: OSError | None) -> None:
         nonlocal failures
-        failures += error is not None
-        why = "a link, a pipe or a device" if error is None else _explain(error)
+        failures += 1
+        why = "a pipe, a device, or a link that leads to no file" if error is None else _explain(error)
         click.echo(f"left out {humanize.text(str(path))}: {why}", err=True)
 
     yield on_skip
