@@ -179,7 +179,7 @@ def test_no_part_of_an_oversized_line_becomes_a_feed_value(monkeypatch, tmp_path
     with (tmp_path / "lines").open("rb") as stdin:
         monkeypatch.setattr(sys, "stdin", stdin)
         publish_lines(lambda value, _number: sizes.append(len(value)))
-    assert sizes == [FEED_VALUE_BYTES_MAX, FEED_VALUE_BYTES_MAX + 1, 1]
+    assert sizes == [FEED_VALUE_BYTES_MAX, FEED_VALUE_BYTES_MAX + 1]
 
 
 @pytest.mark.slow

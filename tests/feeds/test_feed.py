@@ -296,11 +296,29 @@ def test_a_failing_exec_is_reported(spawn: Callable[..., Process], publisher: Fe
     assert said == "zlb feed: --exec ended with exit code 3; it runs again at the next value"
 
 
-def test_a_command_that_prints_without_end_is_ended(spawn: Callable[..., Process], tmp_path: Path) -> None:
-    command = f"mkdir '{tmp_path}/first' && exec yes; echo fine"
-    publish = "feed", "publish", "much", "--every", "100ms", "--command", command
-    spawn(Process, "zlb.cli.main", *publish).wait_for("published")
-    assert spawn(Process, "zlb.cli.main", "feed", "follow", "much").next() == "fine"
+@pytest.mark.parametrize("kind", ["publish", "serve"])
+def test_a_file_that_outgrows_the_limit_ends_its_feed(
+    spawn: Callable[..., Process], tmp_path: Path, kind: str
+) -> None:
+    (path := tmp_path / "list").write_text("old")
+    source = spawn(Peer, "zlb.cli.main", "feed", kind, "list", "--file", str(path))
+    assert spawn(Process, "zlb.cli.main", "feed", "follow", "list", "--wait", "--once").next() == "old"
+    path.write_bytes(b"x" * (FEED_VALUE_BYTES_MAX + 1))
+    source.wait_for("exceeds the feed limit")
+    assert source.popen.wait(60) == ExitCode.FAILED
+
+
+@pytest.mark.parametrize("line", ["{} --command yes", "(head -c 300000 /dev/zero; echo) | {}"])
+def test_output_that_is_too_long_ends_its_feed(line: str, environment: dict[str, str]) -> None:
+    line = line.format(f"'{sys.executable}' -P -m zlb.cli.main feed publish much")
+    ended = subprocess.run(line, shell=True, capture_output=True, env=environment, timeout=60, check=False)
+    assert ended.returncode == ExitCode.FAILED and b"exceeds the feed limit" in ended.stderr
+
+
+@pytest.mark.parametrize("value", ["stop", (1, 2), {"best": [(1, 2)]}])
+def test_a_value_that_would_arrive_as_another_type_is_refused(value: object) -> None:
+    with pytest.raises(ValueError, match="followers would get"):
+        zlb.Grid().feed("typed").publish(value)
 
 
 def test_a_failing_command_is_quoted_whole() -> None:

@@ -31,7 +31,7 @@ from zlb.feeds.live_value import HeldValue, LiveValue, explain_namesake
 from zlb.feeds.lookup import use_peer_keys
 from zlb.feeds.options import FeedOptions, find_state_dir
 from zlb.feeds.publishing import FeedPublisher
-from zlb.feeds.values import pack_value, read_value
+from zlb.feeds.values import check_keeps_type, pack_value, read_value
 from zlb.log_once import log_once
 from zlb.membership.own_nodes import identify_grid
 
@@ -107,11 +107,12 @@ class Feed:
         return FeedOptions(name, peers, state_dir=Path(state_dir))
 
     def publish(self, value: object) -> None:
-        """Make `value` the newest one: bytes, text, None, numbers, NumPy scalars, or lists and dicts of these.
+        """Make `value` the newest one: bytes, None, numbers, NumPy scalars, or lists and dicts of these and of text.
 
         Raise `ValueError` if it is too large or of another type, and `ZlbError` if another process of this machine
         publishes the feed, or if a call publishes a feed that it has read from a live publisher.
         """
+        check_keeps_type(value)
         data, packed = pack_value(value)
         shared = self._find_shared()
         with shared.lock:
@@ -123,7 +124,7 @@ class Feed:
             shared.hold(publisher, data, packed, published_ns)
 
     def latest(self, timeout: float | None = None) -> Any:
-        """Return the newest value; text arrives as bytes. The first use in a process waits for the network.
+        """Return the newest value; the shell publishes bytes. The first use in a process waits for the network.
 
         So does a call of a function, for a value that its program had published before `submit` or `map`. It
         reads that program's feed or fails, unless it names a publisher.

@@ -153,7 +153,7 @@ def publish(command: str | None, every: int, file: Path | None, **given: Any) ->
 
         if not given["quiet"]:
             click.echo(f"{given['name']} is published at {show_own(publisher.endpoint)}")
-        _start_input(command, every, file, put)
+        _start_input(command, every, file, put, publisher.fail)
         publisher.run(stop)
 
 
@@ -223,7 +223,7 @@ def serve(
         if command is None and file is None:
             _relay(replica, options)
         else:
-            _start_input(command, every, file, replica.publish, replica.report_source)
+            _start_input(command, every, file, replica.publish, replica.fail, replica.report_source)
         replica.run(stop)
 
 
@@ -350,25 +350,22 @@ def _start_input(
     every: int,
     file: Path | None,
     put: feed_inputs.Publish,
+    fail: Callable[[str, ExitCode], None],
     on_failing: Callable[[bool], None] | None = None,
 ) -> None:
-    """Publish values from now on, in a thread of its own. Say once why one is refused, until another one is not."""
-    refused, complaint = "", Complaint(complain)
+    """Publish values from now on, in a thread of its own. One that is too large ends the feed, which would be stale."""
+    complaint = Complaint(complain)
 
     def report(problem: str) -> None:
         complaint(problem)
         if on_failing:
-            on_failing(bool(problem or refused))
+            on_failing(bool(problem))
 
     def try_to_put(value: bytes, number: int) -> None:
-        nonlocal refused
-        former, refused = refused, ""
         try:
             put(value, number)
         except ValueError as error:
-            refused = str(error)
-            if refused != former:
-                complain(f"not published: {refused}")
+            fail(f"{error}: share large data with zlb files serve", ExitCode.FAILED)
 
     target: Callable[..., None] = feed_inputs.publish_lines
     arguments: tuple[Any, ...] = (try_to_put,)

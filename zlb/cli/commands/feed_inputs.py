@@ -30,14 +30,14 @@ LINE_END = os.linesep.encode()
 
 
 def publish_lines(publish: Publish) -> None:
-    """Publish each line of stdin, as it comes. A line that is too long is refused, and the rest of it skipped."""
+    """Publish each line of stdin, as it comes. A line that is too long is passed on cut, and is the last."""
     # Not sys.stdin.buffer: Python aborts at exit if a thread is still blocked inside it.
     with open(sys.stdin.fileno(), "rb", closefd=False) as stdin:
         read_line = partial(stdin.readline, FEED_VALUE_BYTES_MAX + len(LINE_END))
         for number, line in enumerate(iter(read_line, b""), 1):
             publish(_strip_line_end(line), number)
-            while len(line) > FEED_VALUE_BYTES_MAX and not line.endswith(b"\n"):
-                line = read_line()
+            if len(_strip_line_end(line)) > FEED_VALUE_BYTES_MAX:
+                return
 
 
 def publish_output(command: str, every_ns: int, publish: Publish, complain: Say) -> None:
