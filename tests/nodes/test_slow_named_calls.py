@@ -136,35 +136,21 @@ def test_a_slow_call_on_healthy_peers_gets_no_second_copy(copies):
     assert not grid.find(JobWaits)
 
 
-def test_a_stuck_call_is_rescued_after_a_minute_and_that_is_announced():
-    grid = Grid("ab", in_turn(STUCK, 1))
-    assert [at for _, _, at in grid.starts] == [1, 61]
-    assert "After 60 s another peer starts it again" in grid.find(JobWaits)[0].why
-    assert grid.find(JobEnded)
+@pytest.mark.parametrize("copies", [1, 2])
+def test_a_call_on_a_trusted_peer_is_never_started_twice_and_its_wait_is_announced(copies):
+    grid = Grid("abc", in_turn(100), copies=copies)
+    assert len(grid.starts) == copies and grid.results == {0: 1 + 100 * copies}
+    assert "after 30 s. No other peer runs it meanwhile" in grid.find(JobWaits)[0].why
 
 
 def test_the_patience_grows_with_the_longest_finished_call():
-    grid = Grid("ab", in_turn(10, 90), calls=2)
-    assert len(grid.starts) == 2 and grid.find(JobEnded)
+    grid = Grid("ab", in_turn(10, 38), calls=2)
+    assert len(grid.starts) == 2 and grid.find(JobEnded) and not grid.find(JobWaits)
 
 
 def test_a_long_lease_that_keeps_reporting_results_is_not_stuck():
     grid = Grid("ab", in_turn(0.5), calls=150, chunk_count=150)
     assert len(grid.starts) == 150 and not grid.find(JobWaits)
-
-
-def test_the_later_copy_is_not_killed_when_the_first_returns():
-    grid = Grid("ab", in_turn(70))
-    assert len(grid.starts) == 2 and not grid.killed
-    assert grid.results == {0: 131}
-    waits = [wait.why for wait in grid.find(JobWaits)]
-    assert any("waits for another copy" in why and "retries=0 prevents" in why for why in waits)
-
-
-def test_a_stuck_call_is_stopped_before_its_rescue_delivers():
-    grid = Grid("ab", in_turn(STUCK, 30))
-    assert grid.results == {0: 91} and grid.killed == [grid.starts[0][1]]
-    assert not any("waits for another copy" in wait.why for wait in grid.find(JobWaits))
 
 
 def pause_first(seconds):
@@ -177,7 +163,7 @@ def test_both_copies_finish_if_a_lost_peer_comes_back(durations, params):
     grid = Grid("ab", in_turn(*durations), pause=pause_first(8), params=params)
     ends = [at + seconds for (_, _, at), seconds in zip(grid.starts, durations, strict=True)]
     assert grid.results == {0: max(ends)} and not grid.killed
-    assert any("retries=0" in wait.why for wait in grid.find(JobWaits))
+    assert any("waits for another copy" in wait.why for wait in grid.find(JobWaits))
 
 
 def test_no_result_waits_for_a_peer_that_stays_lost():
@@ -188,13 +174,6 @@ def test_no_result_waits_for_a_peer_that_stays_lost():
 def test_a_lost_peer_that_comes_back_stuck_is_stopped():
     grid = Grid("ab", in_turn(STUCK, 6), pause=pause_first(8))
     assert grid.results == {0: 61} and grid.killed == [grid.starts[0][1]]
-
-
-def test_a_hub_stops_a_stuck_call_before_it_reports_the_rescue():
-    seconds = {"a": in_turn(0.05), "b": in_turn(STUCK, 0.05)}
-    grid = Grid("a", lambda name: seconds[name](name), calls=120, hidden="b")
-    assert len(grid.results) == 120 and grid.killed[0] == "b"
-    assert max(grid.results.values()) < 70
 
 
 @pytest.mark.parametrize("hubs_s", [1.4, 5], ids=["kept", "given back"])
@@ -210,10 +189,10 @@ def test_a_hub_awaits_a_call_whose_peer_comes_back(hubs_s):
 class SlowBelowHub(Grid):
     """The first call that the hub `a` passes on to `b` takes `seconds` in turn. All other calls are short."""
 
-    def __init__(self, *seconds, calls):
+    def __init__(self, *seconds, calls, pause=None):
         self.slow_call = None
         self._take_slow_seconds = in_turn(*seconds)
-        super().__init__("a", self._take_seconds, calls, hidden="b")
+        super().__init__("a", self._take_seconds, calls, hidden="b", pause=pause)
 
     def _take_seconds(self, name):
         call = self.starts[-1][0]
@@ -226,32 +205,24 @@ class SlowBelowHub(Grid):
 
 
 @pytest.mark.parametrize("calls", [8, 12, 40])
-@pytest.mark.parametrize("seconds", [(70, 70), (130, 100)])
-def test_a_hub_lets_a_late_call_finish_beside_its_second_copy(seconds, calls):
-    grid = SlowBelowHub(*seconds, calls=calls)
-    assert not grid.killed and len(grid.results) == calls
-    _, second_at = grid.list_slow_starts()
-    assert grid.results[grid.slow_call] <= second_at + seconds[1] + 3
+def test_a_hub_starts_no_second_copy_of_a_trusted_peers_call(calls):
+    grid = SlowBelowHub(130, calls=calls)
+    assert not grid.killed and len(grid.starts) == len(grid.results) == calls
 
 
 @pytest.mark.parametrize("calls", [8, 12, 40])
-def test_a_hub_halts_a_stuck_call_only_when_its_second_copy_has_returned(calls):
-    grid = SlowBelowHub(STUCK, 30, calls=calls)
+def test_a_hub_halts_a_stuck_call_of_a_peer_that_came_back_only_when_its_second_copy_has_returned(calls):
+    grid = SlowBelowHub(STUCK, 30, calls=calls, pause=lambda grid: ("b", 8))
     _, second_at = grid.list_slow_starts()
     assert grid.killed[0] == "b" and len(grid.results) == calls
-    assert grid.results[grid.slow_call] <= second_at + 35
-
-
-def test_a_hub_that_gives_a_late_call_back_causes_no_false_reason_to_wait():
-    grid = SlowBelowHub(70, calls=8)
-    assert not grid.find(JobWaits)
+    assert second_at + 30 <= grid.results[grid.slow_call] <= 70
 
 
 @pytest.mark.parametrize("names", ["ab", ("v1", "v2")])
 def test_retries_0_forbids_the_rescue(names):
     grid = Grid(names, in_turn(80, 1), params=[NO_SECOND_COPY])
     assert len(grid.starts) == 1
-    assert "With retries=0" in grid.find(JobWaits)[0].why
+    assert "No other peer runs it" in grid.find(JobWaits)[0].why
 
 
 def test_a_volunteer_cannot_hold_a_call():

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from zlb.search.job import TaskJob
 
 STILL_REPEATED = (
-    "retries=0 keeps a slow named call from getting a second copy, but the call is still repeated if its process or "
-    "peer is lost. To run it at most once, use options(balance=True)"
+    "with retries=0, a named call is still repeated if its process or peer is lost."
+    " To run it at most once, use options(balance=True)"
 )
 
 

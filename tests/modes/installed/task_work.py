@@ -19,7 +19,7 @@ import zlb
 
 BATCH = 4
 SLOW_S, SECOND_COPY_S = 66.0, 14.0
-"""A call of the first duration gets a second copy, which takes the second duration, and so ends later."""
+"""A call of the first duration seems stuck. A second copy of it would take the second duration, and so end later."""
 
 
 def note(what, key):

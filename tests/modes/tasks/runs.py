@@ -55,7 +55,7 @@ class TaskRun:
     """Whether they stop for so long that all peers drop them. That may cost each request one retry."""
     has_tracker: bool = flag(0.7)
     is_slow: bool = flag(0.8)
-    """Whether the first call takes so long that an idle peer starts it again."""
+    """Whether the first call takes so long that it seems stuck."""
     has_queue_timeout: bool = flag(0.5)
     has_batches: bool = flag(0.5)
     dedicated: str = choice("", VICTIM, "all", rate=0.4)
@@ -92,7 +92,9 @@ class TaskRun:
             if restarts_relay and not self.retries:  # the link to a peer behind NAT ends with its relay
                 return False
             return not (self.quorum or self.is_map or (self.has_timeout and self.fault))
-        if self.values != "plain" or self.has_labels or self.has_timeout or self.fault == "restart all":
+        if self.values != "plain" and (self.values != "tuples" or self.third_peer == "older"):
+            return False
+        if self.has_labels or self.has_timeout or self.fault == "restart all":
             return False
         if self.is_async and self.third_peer == "older":
             return False
@@ -156,7 +158,7 @@ class TaskRun:
                 allowed += self._list_late_outcomes(own)
             if outcomes[key] not in allowed:
                 yield Difference("stdout", allowed[0][:200], outcomes[key][:200], key, said=said)
-            for fault in self._check_starts(seconds, own, said):
+            for fault in self._check_starts(own, said):
                 yield Difference("starts", None, fault, key, said=said)
             may_overlap = self.is_balanced and (self.fault or self.clients_pause)  # a retry does not wait
             if not may_overlap and any(note.what == "spoilt" for note in own):
@@ -183,11 +185,10 @@ class TaskRun:
             outcomes.append("WorkerLost")
         return outcomes
 
-    def _check_starts(self, seconds: float, notes: list[Note], said: str) -> Iterator[str]:
+    def _check_starts(self, notes: list[Note], said: str) -> Iterator[str]:
         starts = [note for note in notes if note.what == "start"]
         hosts = [note.host for note in starts]
-        rescues = seconds == SLOW_S and self.retries > 0
-        if len(hosts) > self._count_allowed_starts(hosts) + rescues:
+        if len(hosts) > self._count_allowed_starts(hosts):
             yield f"it has started on {hosts}"
         if self.has_queue_timeout and starts and not ("pause" in self.fault or self.clients_pause):
             submitted_at = next(float(note.at) for note in notes if note.what == "submitted")

@@ -29,9 +29,9 @@ from zlb.wire.messages import (
 
 
 class Job:
-    """A job at a tracker whose calls `A` holds in one lease. Workers report their leases until they end them."""
+    """A tracked job whose calls the volunteer `A` holds in one lease. Workers report leases until they end them."""
 
-    def __init__(self, calls=1, volunteers=(), chunk=None):
+    def __init__(self, calls=1, volunteers=(A,), chunk=None):
         job = SearchJob("j", "task:work", values.pack({}), ((0, calls),), StopRule.ALL, 0)
         config = CoordinatorConfig(
             Method.NONE, chunk_count=chunk or calls, split_ns=SECOND // 5, admits_volunteers=True
@@ -96,7 +96,7 @@ def test_the_tracker_learns_of_a_result_only_after_the_second_copy():
     job.wait(30)
     assert job.save() == ((), []) and not job.results and not job.halted
     assert emitted(job.effects, JobSnapshot)[-1].done == ()
-    assert "another copy of the call on b" in job.core.wait_reason and "retries=0" in job.core.wait_reason
+    assert "another copy of the call on b" in job.core.wait_reason
     job.report(B, 0, ended=True)
     assert job.save() == (((0, 1),), [(0, b"a")])
     assert job.results == [0] and job.core.ended.status == "complete"
@@ -141,9 +141,8 @@ def test_calls_beyond_the_rescue_are_leased_again_if_the_stuck_peer_leaves():
     assert job.leases[C].span == (2, 3)
 
 
-def test_a_slow_peer_that_moves_again_is_not_halted():
-    job = Job(calls=2)
-    job.start_second_copy()
+def test_a_trusted_peer_that_comes_back_is_not_halted():
+    job, job.leases[A] = lose_first_peer(calls=2)
     job.wait(1)
     job.report(B, 0)
     job.report(A, 0)
@@ -176,9 +175,9 @@ def test_a_peer_that_does_not_halt_cannot_hold_a_result():
 
 @pytest.mark.parametrize(
     ("volunteers", "finder", "is_halted"),
-    [([A], B, True), ([A], A, False), ([B], A, False), ([A, B], A, True)],
+    [([A], B, True), ([A], A, False), ([A, B], A, True)],
 )
-def test_a_volunteers_copy_is_awaited_only_as_the_rescue_of_a_trusted_one(volunteers, finder, is_halted):
+def test_a_volunteers_copy_is_halted_and_a_trusted_peers_is_awaited(volunteers, finder, is_halted):
     job = Job(volunteers=volunteers)
     job.start_second_copy()
     job.report(finder, 0, ended=True)
@@ -216,9 +215,9 @@ def test_a_job_fails_only_after_it_has_delivered_a_held_result():
     assert job.results == [0] and job.core.ended.status == "failed"
 
 
-def lose_first_peer():
+def lose_first_peer(calls=1):
     """Return a job whose call `B` has got because `A` was silent, and the lease of `A`."""
-    job = Job()
+    job = Job(calls, volunteers=())
     lost = job.leases.pop(A)
     job.wait(4)
     job.start_second_copy()

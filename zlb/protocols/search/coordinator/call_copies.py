@@ -1,7 +1,7 @@
 """Holds the result of a named task's call while another copy of that call runs on a live peer.
 
 Whoever gets a result reads what the call has written, and the other copy may be rewriting just that. There is another
-copy if the call was backed up, or was leased again while its worker was silent. The coordinator cannot simply stop it,
+copy if a volunteer was late, or a worker was silent for a while. The coordinator cannot simply stop it,
 because that would leave half a file. So the copy may finish, unless it counts as stuck:
 
 ```
@@ -117,10 +117,7 @@ class CallCopies(Subcore):
             wait = (
                 f"call {call} has a result, which waits for another copy of the call on {copy.lease.worker}"
             )
-            reason = "that copy may still write the call's files"
-            if self._calls.may_rescue:
-                return f"{wait}: {reason}. retries=0 prevents second copies of slow calls"
-            return f"{wait}: {reason}. Even with retries=0, a call is repeated if its peer seems lost"
+            return f"{wait}: that copy may still write the call's files"
         return ""
 
     def _list_possible_copies(self, now: int, lease: Lease | None) -> Iterable[Lease]:
@@ -138,10 +135,8 @@ class CallCopies(Subcore):
         is_volunteer = self._calls.is_volunteer
         if is_volunteer(other.worker) and is_volunteer(finder):
             return True
-        if lease is None or lease.id < other.id:
-            return False
-        was_rescued = lease.twin == other.id and other.advanced_at <= lease.granted_at
-        return was_rescued or is_volunteer(other.worker)
+        is_earlier = lease is not None and lease.id > other.id
+        return is_earlier and is_volunteer(other.worker)
 
     def _wind_down(self, now: int, copy: OtherCopy) -> None:
         """Let a copy start no further call. Halt it if it is stuck, and the job needs nothing else of it."""

@@ -3,7 +3,7 @@
 When the pool is empty, stragglers give back what they have not begun, or another worker searches the same integers.
 
 Speculative execution would waste work on every wrong guess. So a lease is duplicated only if its worker is silent, or
-an idle worker could have finished it 64 times. Named tasks wait longer still: see `call_patience.py`.
+an idle worker could have finished it 64 times. For named tasks, see `call_patience.py`.
 """
 
 from __future__ import annotations
@@ -193,20 +193,16 @@ class LeaseScheduler(Core):
         return late
 
     def explain_slow_call(self, now: int) -> str:
-        """Announce a rescue, from before it begins until the call has a result; empty if none is near."""
+        """Name a call that seems stuck, and that no idle peer may start again; empty if there is none."""
         lease, calls = self._slow_call, self._calls
         if lease is None or calls is None or not lease.remaining:
             return ""
-        patience_ns = calls.find_limit_ns(lease.span)
-        if now - lease.advanced_at <= patience_ns // 2:
+        patience_ns = calls.trusted_ns // 2
+        if now - lease.advanced_at <= patience_ns:
             return ""
         call, _ = next(iter(lease.remaining))
-        slow = f"call {call} has no result from {lease.worker} after {patience_ns // 2 // SECOND} s"
-        if not calls.may_rescue:
-            return f"{slow}. With retries=0, no other peer runs it: if it is stuck, stop that peer"
-        return (
-            f"{slow}. After {patience_ns // SECOND} s another peer starts it again; retries=0 prevents that"
-        )
+        slow = f"call {call} has no result from {lease.worker} after {patience_ns // SECOND} s"
+        return f"{slow}. No other peer runs it meanwhile: if it is stuck, stop that peer"
 
     def on_lost(self, node: NodeId) -> None:
         """Forget that a worker wanted more: it is gone."""
@@ -349,8 +345,8 @@ class LeaseScheduler(Core):
             patience_ns = self._find_patience_ns(lease, usual_ns, idle)
             is_late = now - lease.granted_at > patience_ns
             if self._calls is not None and idle != lease.worker:
-                is_late = self._is_call_late(now, self._calls, lease, patience_ns) and self._calls.may_rescue
-                is_silent = is_silent and self._calls.is_volunteer(lease.worker) and self._calls.may_rescue
+                is_late = self._is_call_late(now, self._calls, lease, patience_ns)
+                is_silent = is_silent and self._calls.may_rescue(lease.worker)
             if not (is_silent or is_late):
                 continue
             if idle == lease.worker or idle in lease.failed:
@@ -363,14 +359,13 @@ class LeaseScheduler(Core):
         return []
 
     def _is_call_late(self, now: int, calls: CallPatience, lease: Lease, usual_patience_ns: int) -> bool:
-        if calls.is_volunteer(lease.worker) and calls.may_rescue:
-            if revocations := calls.count_revocations(lease.span):
-                usual_patience_ns = max(usual_patience_ns, RECALL_NS) << revocations
-            return now - lease.granted_at > usual_patience_ns
-        patience_ns = calls.find_limit_ns(lease.span)
-        if now - lease.advanced_at > patience_ns // 2 and not self.explain_slow_call(now):
-            self._slow_call = lease
-        return now - lease.advanced_at > patience_ns
+        if not calls.may_rescue(lease.worker):
+            if now - lease.advanced_at > calls.trusted_ns // 2 and not self.explain_slow_call(now):
+                self._slow_call = lease
+            return False
+        if revocations := calls.count_revocations(lease.span):
+            usual_patience_ns = max(usual_patience_ns, RECALL_NS) << revocations
+        return now - lease.granted_at > usual_patience_ns
 
     def _find_patience_ns(self, lease: Lease, usual_ns: float, idle: NodeId) -> int:
         """Return the age at which a lease is late. Its worker's own rate counts, up to `SLOWER_MAX`."""

@@ -378,11 +378,8 @@ class SubleaseServer(LeaseServer):
 
     def _is_late(self, now: int, sublease: Sublease) -> bool:
         """The time allowed doubles with each stall of a lease, because its integers may just be slow."""
-        if self._calls is not None:
-            if not self._calls.may_rescue:
-                return False
-            if not self._calls.is_volunteer(sublease.worker):
-                return now - sublease.advanced_at > self._calls.trusted_ns << sublease.lease.stalls
+        if self._calls is not None and not self._calls.may_rescue(sublease.worker):
+            return False
         usual_rate = self.job.rate or self.mean_rate
         rate = max(self.workers[sublease.worker].sizer.rate, usual_rate / SLOWER_MAX)
         if rate <= 0:
