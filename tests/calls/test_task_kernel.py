@@ -6,6 +6,7 @@ import pytest
 
 from zlb.calls import named_tasks
 from zlb.calls.named_tasks import TaskKernel
+from zlb.calls.packing.task_values import read_result
 from zlb.core.limits import HITS_PER_JOB_MAX, TASK_RESULT_BYTES_MAX
 from zlb.kernels.interface import KernelError
 from zlb.wire import values
@@ -33,7 +34,7 @@ def test_peer_says_why_it_cannot_load_a_task(monkeypatch, providers, cause):
 
 def test_result_beyond_the_limit_fails_its_call(monkeypatch):
     _, (hit,) = call_task(monkeypatch, ["builtins:bytes"], TASK_RESULT_BYTES_MAX)
-    assert f"the limit is {TASK_RESULT_BYTES_MAX:,}" in named_tasks.read_result(hit.digest)[1]
+    assert f"the limit is {TASK_RESULT_BYTES_MAX:,}" in read_result(hit.digest)[1]
 
 
 @pytest.mark.parametrize(

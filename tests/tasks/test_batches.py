@@ -7,8 +7,9 @@ import pytest
 
 import zlb
 from zlb.calls import named_tasks
-from zlb.calls.named_tasks import TaskKernel, pack_iterables, read_result
-from zlb.calls.task_batches import describe_default
+from zlb.calls.named_tasks import TaskKernel, pack_columns
+from zlb.calls.packing.task_values import read_result
+from zlb.calls.task_batches import check_defaults
 from zlb.core.work import Ending
 from zlb.tasks.requests import payloads
 from zlb.tasks.requests.payloads import answer_batch, pack_arguments
@@ -38,15 +39,26 @@ def test_unreadable_arguments_fail_only_their_request(value):
 
 def test_named_calls_pass_lists_of_one(monkeypatch):
     monkeypatch.setattr(named_tasks, "load_task", lambda name: make_zeros)
-    search = TaskKernel("make_zeros").prepare(pack_iterables([[2, -1]], {}))
+    search = TaskKernel("make_zeros").prepare(pack_columns([[2, -1]], {}))
     results = [read_result(hit.digest) for hit in search.search(0, 2, (0,), 2).hits]
     assert results == [(bytes(2), ""), (None, "ValueError: negative")]
 
 
-def test_only_defaults_other_than_none_are_warned_about():
-    assert describe_default(lambda texts, lang=None, *more, key=None, **rest: []) == ""
-    assert "Declare upper=None," in describe_default(lambda texts, lang=None, upper=False: [])
-    assert "top=None" in describe_default(wraps(lambda texts, top=3: [])(lambda *args: []))
-    assert describe_default(wraps(max)(lambda *args: [])) == ""
-    assert "lang=None" in describe_default(lambda texts, *, lang="en": [])
-    assert "scale=None" in describe_default(lambda xs, scale=np.ones(2): [])  # noqa: B008 - it has no truth value
+@pytest.mark.parametrize(
+    ("function", "name"),
+    [
+        (lambda texts, lang=None, upper=False: [], "upper"),
+        (wraps(lambda texts, top=3: [])(lambda *args: []), "top"),
+        (lambda texts, *, lang="en": [], "lang"),
+        (lambda xs, scale=np.ones(2): [], "scale"),  # noqa: B008 - it has no truth value
+    ],
+)
+def test_a_default_other_than_none_is_refused(function, name):
+    function.__name__ = "refused"
+    with pytest.raises(TypeError, match=f"Declare {name}=None,"):
+        zlb.task(batch=2)(function)
+
+
+def test_none_is_a_valid_default():
+    check_defaults(lambda texts, lang=None, *more, key=None, **rest: [])
+    check_defaults(wraps(max)(lambda *args: []))

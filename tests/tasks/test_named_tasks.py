@@ -8,7 +8,8 @@ import numpy as np
 import pytest
 
 import zlb
-from zlb.calls.named_tasks import Arguments, TaskSearch, is_installed, load_task, pack_iterables, read_result
+from zlb.calls.named_tasks import Arguments, TaskSearch, is_installed, load_task, pack_columns
+from zlb.calls.packing.task_values import read_result
 from zlb.kernels import KernelError
 from zlb.wire import values
 
@@ -48,12 +49,29 @@ def test_a_task_says_that_it_ignores_env(words, state_dir, caplog):
     assert "do not get the variables of env" in caplog.text
 
 
-def test_numpy_scalars_are_arguments_and_results():
-    packed = values.pack(pack_iterables([np.array([0.25, 2])], {"decimals": np.int64(1)}))
-    found = TaskSearch(np.round, Arguments(values.unpack(packed))).search(0, 2, (0,), 2)
-    assert [read_result(hit.digest) for hit in found.hits] == [(0.2, ""), (2.0, "")]
-    with pytest.raises(ValueError, match="ndarray"):
-        values.pack(pack_iterables([np.ones((1, 1))], {}))
+@pytest.mark.parametrize(
+    "value",
+    [
+        (1, 2),
+        [{"at": (1,)}],
+        {1: 2},
+        {"a", "b"},
+        2j,
+        bytearray(1),
+        np.int8(1),
+        np.eye(2),
+        [[[[[[[[[1]]]]]]]]],
+    ],
+    ids=repr,
+)
+def test_arguments_and_results_keep_their_types(value):
+    params = values.unpack(values.pack(pack_columns([[value]], {"keyword": value})))
+    search = TaskSearch(lambda first, keyword: [first, keyword], Arguments(params))
+    (hit,) = search.search(0, 1, (0,), 1).hits
+    (first, keyword), _ = read_result(hit.digest)
+    for returned in first, keyword:
+        assert type(returned) is type(value) and np.all(returned == value)
+    assert "error" in values.unpack(hit.digest), "an earlier release must not read None"
 
 
 def test_a_map_of_a_task_shows_its_progress(words, state_dir, capsys):
@@ -67,7 +85,7 @@ def test_what_cannot_be_a_call_of_a_task_is_refused_in_a_line(words, state_dir):
     with pytest.raises(KernelError, match="no task is named 'nought'; installed tasks: count_words, die"):
         grid.map("nought", [1])
     with pytest.raises(
-        TypeError, match="cannot call the task shift with these arguments: object is not a plain value"
+        TypeError, match="cannot call the task shift with these arguments: it contains a object"
     ):
         grid.submit("shift", object())
     with pytest.raises(TypeError, match="at most 163840 are allowed"):

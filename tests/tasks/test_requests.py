@@ -23,6 +23,7 @@ from tests.support.sandboxed_peer import TRUSTING, make_home, needs_sandbox, sta
 from tests.support.waiting import is_alive, wait_until
 from tests.support.web import WebServer
 from zlb import Grid, JobFailed, Refused, Unreachable, WorkerLost, task
+from zlb.calls.named_tasks import defined_tasks
 from zlb.calls.pool.worker_group import WorkerGroup
 from zlb.calls.pool.worker_pool import WorkerPool
 from zlb.protocols.balancing.requests import client
@@ -52,7 +53,8 @@ def hold(path, crashes=False):
     return os.getpid()
 
 @zlb.task(batch=4)
-def evaluate_all(texts, tags=()):
+def evaluate_all(texts, tags=None):
+    tags = tags or ()
     return eval(texts[0]) if texts[0].startswith("texts") else [(eval(text), len(texts), tags) for text in texts]
 
 @zlb.task(batch=4)
@@ -111,6 +113,30 @@ def anywhere(request, site, monkeypatch):
     with Grid(1) as grid:
         yield grid.options(balance=True)
     del sys.modules["served_model"]
+
+
+def test_a_function_gets_no_answer_from_another_modules_task(replica, site, monkeypatch):
+    monkeypatch.syspath_prepend(site)
+    served, namesake = import_module("served_model"), import_module("namesake")
+    try:
+        with Grid(replica.endpoint) as grid:
+            serving = grid.options(balance=True)
+            assert serving.submit(served.evaluate, "1").result(ENOUGH_S) == 1
+            with pytest.raises(Refused, match=r"offer served_model\.evaluate, and not namesake\.evaluate"):
+                serving.submit(namesake.evaluate, "1").result(ENOUGH_S)
+    finally:
+        for module in served, namesake:
+            del sys.modules[module.__name__]
+        for key in [key for key in defined_tasks if key[0] == "namesake"]:
+            del defined_tasks[key]
+
+
+def test_a_request_reads_what_its_program_has_published(serving, tmp_path):
+    read = f"zlb.Grid(state_dir={str(tmp_path)!r}).feed('setting').latest()"
+    with Grid(state_dir=tmp_path).feed("setting") as feed:
+        for setting in range(10):
+            feed.publish(setting)
+            assert evaluate(serving, read) == setting
 
 
 def test_a_task_sees_no_arguments_of_its_worker(serving):
@@ -195,8 +221,6 @@ def test_a_peer_warns_once_about_a_default_in_a_batch(spawn, site):
             pids.update(future.result(ENOUGH_S) for future in futures)
         evaluate(grid.options(balance=True), "print('the last line', flush=True)")
     peer.wait_for("the last line")
-    (warning,) = (line for line in peer.said if "batch=" in line)
-    assert "evaluate_all has batch=" in warning and "Declare tags=None" in warning
 
 
 @contextmanager

@@ -24,7 +24,7 @@ from zlb.drivers.system.gpus import refuse_gpu_variables
 from zlb.green_threads import refuse_eventlet
 from zlb.maps.work_kind import FUNCTIONS
 from zlb.membership.grid_target import parse_endpoint
-from zlb.tasks.named_calls import check_request_options, find_name, name_request, start_task
+from zlb.tasks.named_calls import CalledTask, check_request_options, find_task, name_request, start_task
 from zlb.workspace.warned import warn_once
 
 if TYPE_CHECKING:  # methods import what they need: see `grid_queues.py`
@@ -177,7 +177,7 @@ class Grid(Executor):
         self._check_process()
         if self._is_balanced:
             return self._submit_request(fn, args, kwargs)
-        if (task := find_name(fn)) is not None:
+        if (task := find_task(fn)) is not None:
             self._check_task(task)
             return self._queues.open_named_calls().submit(
                 self._machines.find_target(), task, args, kwargs, self._options
@@ -203,7 +203,7 @@ class Grid(Executor):
             if self._machines.limit:
                 warn_once("request with max_workers", "max_workers does not limit requests on peers")
             return self._queues.open_requests().submit(task, args, kwargs, self._options)
-        return self._submit_local_request(fn, task, args, kwargs)
+        return self._submit_local_request(fn, task.name, args, kwargs)
 
     def _submit_local_request(
         self, fn: Any, task: str, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -345,8 +345,8 @@ class Grid(Executor):
             standby,
         )
         given.check()
-        if (task := find_name(fn)) is not None:
-            given.check_for_task(task)
+        if (task := find_task(fn)) is not None:
+            given.check_for_task(task.name)
             return self._map_task(task, iterables, timeout, progress)
         if detach:
             self._calls.check_open()
@@ -398,23 +398,27 @@ class Grid(Executor):
             log.warning("%s is kept by %s", submission.folder.job, submission.keeper.describe())
         return DetachedJob(submission.folder)
 
-    def _check_task(self, task: str) -> None:
+    def _check_task(self, task: CalledTask) -> None:
         from zlb.workspace.warned import warn_once
 
         self._calls.check_open()
         if self._project:
-            warn_once("task in a project", f"named tasks, such as {task}, do not get the project")
+            warn_once("task in a project", f"named tasks, such as {task.name}, do not get the project")
         if self._calls.program.env.names:
-            warn_once("task with env", f"named tasks, such as {task}, do not get the variables of env")
+            warn_once("task with env", f"named tasks, such as {task.name}, do not get the variables of env")
 
     def _map_task(
-        self, task: str, iterables: Iterable[Iterable[Any]], timeout: float | None, progress: bool | str
+        self,
+        task: CalledTask,
+        iterables: Iterable[Iterable[Any]],
+        timeout: float | None,
+        progress: bool | str,
     ) -> TaskJob:
         self._check_task(task)
         target = self._machines.find_target()
         job = start_task(target, task, iterables, {}, self._options, timeout, self._machines.uses_volunteers)
         if progress:
-            job.show_progress(progress if isinstance(progress, str) else task)
+            job.show_progress(progress if isinstance(progress, str) else task.name)
         return self._allow_retry(job)
 
     def _describe_code(self, function: object, given: MapArguments) -> MapCode:

@@ -6,6 +6,7 @@ kernel `task:NAME`: every integer is a hit, and in place of a digest it has the 
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import deepcopy
 from functools import lru_cache, partial
@@ -15,7 +16,8 @@ from typing import TYPE_CHECKING, Any, overload
 
 import msgspec
 
-from zlb.calls.task_batches import call_alone
+from zlb.calls.packing import task_values
+from zlb.calls.task_batches import call_alone, check_defaults
 from zlb.calls.task_functions import call_task
 from zlb.core.errors import RemoteProtocolError
 from zlb.core.limits import (
@@ -25,7 +27,9 @@ from zlb.core.limits import (
     TASK_RESULT_BYTES_MAX,
     TASK_RESULTS_BYTES,
 )
+from zlb.core.task_origins import is_same_origin
 from zlb.core.work import TASK_FAMILY
+from zlb.drivers.feed_versions import feed_versions
 from zlb.kernels.interface import Found, Hit, KernelError
 from zlb.wire import values
 
@@ -38,6 +42,9 @@ TEXT_MAX = 2_000
 """Characters of an exception that travel."""
 PREPARED_MAX = 32
 """Jobs whose arguments a process keeps unpacked, each up to `PARAMS_BYTES_MAX` packed."""
+ORIGIN, FEEDS, KEEPS_TYPES = "origin", "feeds", "keeps_types"
+"""Parameters of a job: which function its program means, which feed versions its calls must see, and that it reads
+`task_values`. A job of an earlier release has none of them."""
 
 _NO_FUNCTION = object()
 _encode = msgspec.msgpack.Encoder().encode
@@ -84,7 +91,7 @@ def task(
     `zlb.tasks: NAME = MODULE:NAME` (docs/guides/tasks.md).
 
     With `@zlb.task(batch=32)`, up to 32 waiting requests share one call. Each parameter is then a list with a value
-    for each request, and the function returns a list of their results.
+    for each request, and the function returns a list of their results. No default may be other than None.
     """
     if batch is not None and not (type(batch) is int and 1 <= batch <= REQUEST_BATCH_MAX):
         raise ValueError(f"batch must be a whole number from 1 to {REQUEST_BATCH_MAX:,}, not {batch!r}")
@@ -92,8 +99,24 @@ def task(
         return partial(task, batch=batch)
     if not isinstance(function, FunctionType) or function.__name__ == "<lambda>":
         raise TypeError(f"a task must be a named function, not {function!r}")
+    if batch:
+        check_defaults(function)
     named = defined_tasks[function.__module__, function.__name__] = NamedTask(function, batch)
     return named
+
+
+def find_origin(function: object) -> str:
+    """Return the module and name of a task; empty for a mere name. A script counts under the name of its file."""
+    if isinstance(function, str):
+        return ""
+    module = getattr(function, "__module__", "")
+    if module in ("__main__", "__mp_main__"):
+        from inspect import unwrap
+
+        inner: Any = getattr(function, "function", function)
+        script = getattr(unwrap(inner), "__globals__", {}).get("__file__") or module
+        module, _ = os.path.splitext(os.path.basename(script))
+    return f"{module}.{getattr(function, '__name__', '')}"
 
 
 def adapt_to_single_calls(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -133,20 +156,26 @@ def load_task(name: str) -> Callable[..., Any]:
     return function  # type: ignore[no-any-return]
 
 
-def pack_iterables(
-    iterables: Iterable[Iterable[Any]], keywords: dict[str, Any] | list[dict[str, Any]]
-) -> dict[str, object]:
-    """Return the parameters of a job that calls a task with each row of arguments. A range stays short.
-
-    `keywords` are those of all calls, or a list with those of each call.
-    """
+def pair_columns(iterables: Iterable[Iterable[Any]]) -> list[object]:
+    """Return the columns of arguments of a job that calls a task with each row. A range stays short."""
     columns: list[object] = []
     for column in _cut_to_shortest(list(iterables)):
         if isinstance(column, range):
             columns.append({"range": [column.start, column.stop, column.step]})
         else:
             columns.append(column)
-    return {"columns": values.replace_scalars(columns), "keywords": values.replace_scalars(keywords)}
+    return columns
+
+
+def pack_columns(columns: list[object], keywords: dict[str, Any] | list[dict[str, Any]]) -> dict[str, object]:
+    """Return the parameters of that job. Raise `ValueError` for other than plain data.
+
+    `keywords` are those of all calls, or a list with those of each call.
+    """
+    arguments = {"columns": columns, "keywords": keywords}
+    if task_values.is_exact(arguments):
+        return {**arguments, KEEPS_TYPES: True}
+    return {task_values.DATA: task_values.encode(arguments), KEEPS_TYPES: True}
 
 
 def _cut_to_shortest(iterables: list[Iterable[Any]]) -> Sequence[Iterable[Any]]:
@@ -170,6 +199,9 @@ class Arguments:
     """The arguments of each call of a job. Raise `KernelError` for parameters that have none."""
 
     def __init__(self, params: Mapping[str, object]) -> None:
+        self.keeps_types = KEEPS_TYPES in params
+        if task_values.DATA in params:
+            params = _decode_arguments(params[task_values.DATA])
         columns, keywords = params.get("columns"), params.get("keywords")
         each = keywords if isinstance(keywords, list) else [keywords]
         if not isinstance(columns, list) or not all(isinstance(names, dict) for names in each):
@@ -184,6 +216,14 @@ class Arguments:
         stop, keywords = min(stop, self.count), self._keywords
         each = keywords[start:stop] if isinstance(keywords, list) else repeat(keywords, stop - start)
         return zip(each, *(column[start:stop] for column in self._columns), strict=False)
+
+
+def _decode_arguments(document: object) -> Mapping[str, object]:
+    try:
+        arguments = task_values.decode(document)
+    except ValueError as error:
+        raise KernelError(f"the arguments of a task are {error}") from None
+    return arguments if isinstance(arguments, dict) else {}
 
 
 def _read_column(column: object) -> Sequence[Any]:
@@ -231,14 +271,23 @@ class TaskKernel:
 
     def prepare(self, params: Mapping[str, object]) -> TaskSearch:
         """See `Kernel.prepare`."""
-        return TaskSearch(adapt_to_single_calls(load_task(self.task)), Arguments(params))
+        function = load_task(self.task)
+        meant, installed = str(params.get(ORIGIN, "")), find_origin(function)
+        if not is_same_origin(meant, installed):
+            raise KernelError(f"the task {self.task} is {installed} here, and not {meant[:TEXT_MAX]}")
+        feeds = params.get(FEEDS)
+        return TaskSearch(
+            adapt_to_single_calls(function), Arguments(params), feeds if type(feeds) is bytes else b""
+        )
 
 
 class TaskSearch:
     """Implements `Search`. A call that runs is not interrupted by the stop flag."""
 
-    def __init__(self, function: Callable[..., Any], arguments: Arguments) -> None:
+    def __init__(self, function: Callable[..., Any], arguments: Arguments, feeds: bytes = b"") -> None:
         self._function, self._arguments = function, arguments
+        self.feeds = feeds
+        """The trailer of `feed_versions` that its program has sent."""
 
     def search(
         self, start: int, stop: int, stop_flag: npt.NDArray[np.uint8] | Sequence[int], hits_max: int
@@ -256,10 +305,13 @@ class TaskSearch:
     def _call(self, row: tuple[Any, ...]) -> bytes:
         """Return the packed result, or what was raised."""
         # The arguments stay cached for the job's other calls, and for repeats of this one.
-        keywords, *arguments = (deepcopy(part) if type(part) in (list, dict) else part for part in row)
+        keywords, *arguments = (part if type(part) in values.PLAIN else deepcopy(part) for part in row)
         try:
             result = call_task(self._function, arguments, keywords)
-            packed = values.pack({"value": values.replace_scalars(result)})
+            if self._arguments.keeps_types:
+                packed = task_values.pack_result(result)
+            else:  # its program would not read another encoding
+                packed = values.pack({"value": values.replace_scalars(result)})
             if len(packed) > TASK_RESULT_BYTES_MAX:
                 raise ValueError(
                     f"a result has {len(packed):,} bytes; the limit is {TASK_RESULT_BYTES_MAX:,}"
@@ -282,7 +334,9 @@ def _prepare(kernel: str, params: bytes) -> TaskSearch:
 def search_in_child(kernel: str, params: bytes, start: int, stop: int, hits_max: int) -> bytes:
     """Call a task in a child process of a peer. Return what `read_found` reads."""
     try:
-        return _encode(_prepare(kernel, params).search(start, stop, (0,), hits_max)[:2])
+        search = _prepare(kernel, params)
+        feed_versions.take_trailer(search.feeds)
+        return _encode(search.search(start, stop, (0,), hits_max)[:2])
     except (KernelError, RemoteProtocolError) as error:
         return _encode(str(error))
 
@@ -291,9 +345,3 @@ search_in_child.returns_packed = True  # type: ignore[attr-defined]
 
 read_found = msgspec.msgpack.Decoder(tuple[int, tuple[Hit, ...]] | str).decode
 """Read where a search has stopped and its hits, or why there are none."""
-
-
-def read_result(packed: bytes) -> tuple[Any, str]:
-    """Return the result of a call, and what it has raised, or an empty text."""
-    result = values.unpack(packed)
-    return result.get("value"), str(result.get("error", ""))

@@ -34,13 +34,13 @@ def call_alone(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> An
     return result
 
 
-def describe_default(function: Callable[..., Any]) -> str:
-    """Return a warning if a parameter has a default other than None, which the function could mistake for a list."""
+def check_defaults(function: Callable[..., Any]) -> None:
+    """Raise `TypeError` if a parameter has a default other than None, which the function could mistake for a list."""
     names = [name for name, default in _read_defaults(function).items() if default is not None]
     if not names:
-        return ""
+        return
     advice = ", ".join(f"{name}=None" for name in names)
-    return (
+    raise TypeError(
         f"{function.__name__} has batch=, so a parameter is a list if callers pass it, but keeps its single default "
         f"if they do not. Declare {advice}, and make the list of defaults in the function"
     )

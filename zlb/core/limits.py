@@ -200,6 +200,8 @@ REQUEST_REPLICAS_MAX = 32
 """Other replicas that a request names: twice the number of a peer's usual neighbours."""
 REQUEST_STOP_NS = 25 * SECOND
 """How long a peer that stops lets running requests finish. Kubernetes kills a process after 30 s."""
+REQUEST_FEEDS_BYTES_MAX = 256 << 10
+"""The feed versions that a request names: those of 6,000 feeds, each of which has threads of its own."""
 SERVED_TASKS_MAX = 256
 """Tasks that one peer serves. Their names are in each of its offers."""
 TASKS_HELD_MAX = 100_000

@@ -6,12 +6,14 @@ import sys
 import threading
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, TypeGuard
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeGuard
 
 from zlb.calls.client.options import DEFAULT_OPTIONS, Options
 from zlb.core.ids import JobId
 from zlb.core.limits import SECOND
+from zlb.core.task_origins import is_same_origin
 from zlb.core.work import NO_SECOND_COPY
+from zlb.drivers.feed_versions import feed_versions
 from zlb.log_once import log_once
 from zlb.membership.grid_target import GridTarget
 
@@ -27,13 +29,27 @@ STILL_REPEATED = (
 )
 
 
-def find_name(function: object) -> str | None:
-    """Return the name of a named task; None for any other function."""
+class CalledTask(NamedTuple):
+    """The name under which peers know a task, and its origin, which is empty if the program has given only the name."""
+
+    name: str
+    origin: str = ""
+
+
+def find_task(function: object) -> CalledTask | None:
+    """Return what a named call of it runs; None for any other function than a task."""
     if isinstance(function, str):
-        return function
+        return CalledTask(function)
     if not _is_task(function):
         return None
-    return _find_entry_name(function)
+    return CalledTask(_find_entry_name(function), _find_origin(function))
+
+
+@lru_cache
+def _find_origin(task: NamedTask) -> str:
+    from zlb.calls.named_tasks import find_origin
+
+    return find_origin(task)
 
 
 @lru_cache
@@ -41,6 +57,7 @@ def _find_entry_name(task: NamedTask) -> str:
     """Return the task's own name, unless this machine has registered that for another function.
 
     Any other renaming could send a name that the peers lack. No module is imported to find out.
+    Raise `ValueError` if it has no other name, unless its own package may export it. Peers compare in any case.
     """
     from importlib.metadata import entry_points
 
@@ -53,8 +70,13 @@ def _find_entry_name(task: NamedTask) -> str:
         return name
     if own_names:
         return own_names[0]
-    log_once(f"{task.__module__}.{name} has no entry point, so its calls run the task {entries[name].value}")
-    return name
+    entry, origin = entries[name], _find_origin(task)
+    is_own_package = entry.module.partition(".")[0] == origin.partition(".")[0]
+    if is_own_package or is_same_origin(origin, f"{entry.module}.{entry.attr}"):
+        return name
+    raise ValueError(
+        f"{origin} has no entry point, and the task {name} is {entry.value}: declare one with another name"
+    )
 
 
 def _names_task(entry: EntryPoint, task: NamedTask) -> bool:
@@ -64,13 +86,13 @@ def _names_task(entry: EntryPoint, task: NamedTask) -> bool:
     return exported is task or exported is task.function
 
 
-def name_request(function: object) -> str:
+def name_request(function: object) -> CalledTask:
     """Return the name under which `--tasks` serves a function. Raise `TypeError` if it is no task."""
     if isinstance(function, str):
-        return function
+        return CalledTask(function)
     if not _is_task(function):
         raise TypeError(f"with balance=True, submit a @zlb.task or its name, not {function!r:.80}")
-    return function.__name__
+    return CalledTask(function.__name__, _find_origin(function))
 
 
 def _is_task(function: object) -> TypeGuard[NamedTask]:
@@ -86,17 +108,29 @@ def check_request_options(options: Options) -> None:
             )
 
 
-def check_call(target: GridTarget, name: str, params: dict[str, object], options: Options) -> bytes:
-    """Return the packed parameters. Raise `TypeError` for arguments that are not plain data, or too large.
+def pack_call(
+    target: GridTarget,
+    task: CalledTask,
+    iterables: Iterable[Iterable[Any]],
+    keywords: dict[str, Any] | list[dict[str, Any]],
+    options: Options,
+) -> bytes:
+    """Return the packed parameters of a job. Raise `TypeError` for arguments that are not plain data, or too large.
 
     Raise `ValueError` for options that do not apply, or if the task has to run here and is not installed.
     """
-    from zlb.calls.named_tasks import is_installed, load_task
+    from zlb.calls.named_tasks import FEEDS, ORIGIN, is_installed, load_task, pack_columns, pair_columns
     from zlb.wire import values
 
+    name = task.name
+    terms: dict[str, object] = {}
+    if task.origin:
+        terms[ORIGIN] = task.origin
+    if trailer := feed_versions.pack_trailer():
+        terms[FEEDS] = trailer
     if not options.retries:
         options = options._replace(retries=DEFAULT_OPTIONS.retries)
-        params = params | {NO_SECOND_COPY: True}
+        terms[NO_SECOND_COPY] = True
         log_once(STILL_REPEATED)
     if options._replace(priority=DEFAULT_OPTIONS.priority, verify=None) != DEFAULT_OPTIONS:
         refused = "timeout, other retries, wait, memory, cores, gpus, labels or outputs"
@@ -104,31 +138,31 @@ def check_call(target: GridTarget, name: str, params: dict[str, object], options
         raise ValueError(f"named tasks take only priority and verify, or retries=0, not {refused}: {advice}")
     if not (target.endpoints or is_installed(name)):
         load_task(name)
+    columns = pair_columns(iterables)  # an iterator's own exceptions must stay as they are
     try:
-        return values.pack(params)
+        return values.pack(pack_columns(columns, keywords) | terms)
     except ValueError as error:
         raise TypeError(f"cannot call the task {name} with these arguments: {error}") from None
 
 
 def start_task(
     target: GridTarget,
-    name: str,
+    task: CalledTask,
     iterables: Iterable[Iterable[Any]],
     keywords: dict[str, Any] | list[dict[str, Any]],
     options: Options,
     timeout: float | None,
     uses_volunteers: bool,
 ) -> TaskJob:
-    """Call a task with each row of arguments. Raise what `check_call` does."""
-    from zlb.calls.named_tasks import Arguments, load_task, pack_iterables
+    """Call a task with each row of arguments. Raise what `pack_call` does."""
+    from zlb.calls.named_tasks import Arguments, load_task
     from zlb.core.events import JobEnded
     from zlb.search.grid_search import make_request, start_job
     from zlb.search.job import TaskJob
+    from zlb.wire import values
 
-    params = pack_iterables(iterables, keywords)
-    check_call(target, name, params, options)
-    if not options.retries:
-        params[NO_SECOND_COPY] = True
+    name = task.name
+    params = values.unpack(pack_call(target, task, iterables, keywords, options))
     if not target.endpoints:
         load_task(name)
     count = Arguments(params).count

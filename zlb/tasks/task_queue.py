@@ -23,7 +23,8 @@ from typing import Any, NamedTuple
 from zlb.calls.client.options import Options
 from zlb.calls.client.program_exit import was_interrupted
 from zlb.calls.future import Future
-from zlb.calls.named_tasks import pack_iterables, read_result
+from zlb.calls.named_tasks import Arguments
+from zlb.calls.packing.task_values import DATA, encode, read_result
 from zlb.calls.task_functions import make_failure
 from zlb.core.limits import PARAMS_BYTES_MAX
 from zlb.drivers.system.cores import count_cores
@@ -33,7 +34,7 @@ from zlb.log_once import log_once
 from zlb.membership.grid_target import GridTarget
 from zlb.private_interfaces import register_at_exit
 from zlb.search.job import TaskJob, follow_packed_results
-from zlb.tasks.named_calls import check_call, start_task
+from zlb.tasks.named_calls import CalledTask, pack_call, start_task
 from zlb.wire import values
 
 DESCRIPTORS_PER_JOB = 64
@@ -55,9 +56,15 @@ class _Kind(NamedTuple):
     """Calls of one kind can share a job."""
 
     target: GridTarget
-    name: str
+    task: CalledTask
     argument_count: int
     options: Options
+    is_encoded: bool
+    """Whether the arguments need `task_values.encode`. Among such calls, the others would exceed their `size`."""
+
+    @property
+    def name(self) -> str:
+        return self.task.name
 
 
 class _Call(NamedTuple):
@@ -85,18 +92,20 @@ class NamedCallQueue:
     def submit(
         self,
         target: GridTarget,
-        name: str,
+        task: CalledTask,
         arguments: Sequence[Any],
         keywords: dict[str, Any],
         options: Options,
     ) -> Future[Any]:
-        """Raise what `check_call` does. If no job is running, also raise why none can be started."""
-        params = pack_iterables([[argument] for argument in arguments], keywords)
-        packed = check_call(target, name, params, options)
-        copy = values.unpack(packed)  # the program may change the arguments
+        """Raise what `pack_call` does. If no job is running, also raise why none can be started."""
+        packed = pack_call(target, task, [[argument] for argument in arguments], keywords, options)
+        params = values.unpack(packed)
+        [(own_keywords, *own_arguments)] = Arguments(params).rows(
+            0, 1
+        )  # the program may change the originals
         future: Future[Any] = Future(lambda _: None)
-        call = _Call(future, [value for [value] in copy["columns"]], copy["keywords"], len(packed))
-        kind = _Kind(target, name, len(arguments), options)
+        call = _Call(future, own_arguments, own_keywords, len(packed))
+        kind = _Kind(target, task, len(arguments), options, DATA in params)
         with self._changed:
             self._unfinished[future] = _open[self] = None
             future.add_done_callback(self._forget)
@@ -196,7 +205,7 @@ class NamedCallQueue:
         for call in calls:
             call.future.begin()
         return start_task(
-            kind.target, kind.name, columns, keywords, kind.options, None, self._uses_volunteers
+            kind.target, kind.task, columns, keywords, kind.options, None, self._uses_volunteers
         )
 
     def _run_in_background(self, kind: _Kind, calls: list[_Call], job: TaskJob | None) -> None:
@@ -245,7 +254,7 @@ class NamedCallQueue:
 
 
 def _has_same_keywords(one: _Call, other: _Call) -> bool:
-    return repr(one.keywords) == repr(other.keywords)  # `==` would take 1 for 1.0
+    return encode(one.keywords) == encode(other.keywords)  # `==` would take 1 for 1.0
 
 
 _open: dict[NamedCallQueue, None] = {}

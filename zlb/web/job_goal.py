@@ -63,13 +63,15 @@ def read_goal(kernel: str, packed: bytes) -> JobGoal:
 
 def describe_result(packed: bytes) -> str:
     """Return the result of a named call as text. A status report has only the start of a long one."""
+    from zlb.calls.packing.task_values import read_result
+
     try:
-        result = values.unpack(packed)
+        value, error = read_result(packed)
     except RemoteProtocolError:
         return "raised an exception" if packed.startswith(ERROR_START) else "(too long to show here)"
-    if "error" in result:
-        return f"raised {result['error']!r}"
-    return repr(result.get("value"))
+    if error:
+        return f"raised {error!r}"
+    return repr(value)
 
 
 def _show_bytes(value: bytes) -> str:

@@ -4,17 +4,26 @@ import itertools
 import random
 
 import pytest
+from msgspec.structs import replace
 
 from tests.support.one_account import in_one_account
 from zlb.core.effects import Emit, Send
 from zlb.core.limits import PEERS_KNOWN_MAX, SECOND
 from zlb.core.work import Ending
 from zlb.nodes.request_submitter import RequestSubmitter
+from zlb.protocols.balancing.requests.batches import find_kind
 from zlb.protocols.balancing.requests.client import Request, RequestClient, RequestEnded
 from zlb.protocols.balancing.requests.replicas import Wanted
 from zlb.wire.capabilities import CURRENT
 from zlb.wire.messages import Welcome
-from zlb.wire.request_messages import RequestReply, RequestsDone, RequestsOffer, RequestsSent, ServiceState
+from zlb.wire.request_messages import (
+    RequestReply,
+    RequestsDone,
+    RequestsOffer,
+    RequestsSent,
+    SentRequest,
+    ServiceState,
+)
 
 PEERS = 20
 PAIRS = [f"e{one}|e{other}" for one, other in itertools.combinations(range(PEERS), 2)]
@@ -122,3 +131,56 @@ def test_a_refusal_names_the_limit_of_links_if_peers_are_left_out(peers):
     (why,) = (event.value.decode() for event in events if isinstance(event, RequestEnded))
     assert "lack these labels" in why
     assert (f"at most {PEERS_KNOWN_MAX}" in why) == (peers > PEERS_KNOWN_MAX + 1)
+
+
+class Namesakes:
+    """A `RequestClient` whose peers each serve a task `predict`, and have their name as a label."""
+
+    def __init__(self, **origins):
+        self.core, self.numbers = RequestClient(random.Random(1)), itertools.count()
+        self.core.on_start(0)
+        for node, origin in origins.items():
+            self.core.on_peer(node)
+            self.offer(node, origin)
+
+    def offer(self, node, origin):
+        number = next(self.numbers)
+        offer = replace(make_offer(node), sequence=number, workers=100, origins=(origin,) if origin else ())
+        return self.core.on_message(0, node, offer)
+
+    def submit(self, origin, *labels):
+        """Return the peers that get some of twenty requests."""
+        requests = [Request(next(self.numbers), Wanted("predict", labels, origin), b"x") for _ in range(20)]
+        return list_receivers(self.core.submit(0, requests))
+
+
+def list_receivers(effects):
+    return {one.to for one in effects if isinstance(one, Send) and isinstance(one.message, RequestsSent)}
+
+
+def test_a_function_goes_only_to_the_peers_that_may_have_it():
+    client = Namesakes(a="spam.model.predict", b="mood.model.predict", c="app.spam.model.predict", old="")
+    assert client.submit("spam.model.predict") == {"a", "c", "old"}
+    assert client.submit("model.predict") == set()
+
+
+def test_a_name_with_two_origins_is_refused_unless_labels_choose():
+    client = Namesakes(a="spam.predict", b="mood.predict")
+    assert client.submit("", "b") == {"b"}
+    assert client.submit("") == set()
+    effects = client.core.on_tick(3 * SECOND)
+    ended = [one.event for one in effects if isinstance(one, Emit) and isinstance(one.event, RequestEnded)]
+    assert len(ended) == 20 and b"both mood.predict and spam.predict" in ended[0].value
+
+
+def test_a_name_is_served_again_once_it_has_one_origin():
+    client = Namesakes(a="spam.predict", b="spam.predict")
+    assert client.submit("") == {"a", "b"}
+    client.offer("b", "mood.predict")
+    assert client.submit("") == set()
+    assert list_receivers(client.offer("b", "spam.predict")) == {"a", "b"}
+
+
+def test_requests_with_different_feed_versions_share_no_batch():
+    sent = SentRequest(1, "predict", b"\x92\x91\x01\x80", 0, 0, True, ())
+    assert find_kind(sent, 8) != find_kind(replace(sent, feeds=b"later"), 8)

@@ -51,11 +51,19 @@ class DataTooLarge(ValueError):
 
 
 class DataWriter:
-    """Appends values to `document`. With `splits`, the contents of large arrays go to `buffers` without a copy."""
+    """Appends values to `document`. With `splits`, the contents of large arrays go to `buffers` without a copy.
+
+    With `sorts_sets`, the document does not depend on the order of a set, which differs between processes.
+    """
 
     def __init__(
-        self, splits: bool = False, translate: Callable[[str], str] = str, bytes_max: int = 0
+        self,
+        splits: bool = False,
+        translate: Callable[[str], str] = str,
+        bytes_max: int = 0,
+        sorts_sets: bool = False,
     ) -> None:
+        self._sorts_sets = sorts_sets
         self._bytes_max = bytes_max or DATA_RESULT_BYTES_MAX
         self._translate = translate
         self.document = bytearray()
@@ -94,6 +102,8 @@ class DataWriter:
             for item in chain.from_iterable(value.items()):
                 self._write(item, depth + 1)
         elif kind in _COLLECTIONS:
+            if self._sorts_sets and kind is not tuple:
+                value = sorted(value, key=_encode_sorted)
             self._write_items(value, depth, _COLLECTIONS[kind])
         elif kind is bytearray:
             self._write_items([bytes(value)], depth, Tag.BYTEARRAY)
@@ -148,6 +158,12 @@ class DataWriter:
     def _check_size(self, more: int) -> None:
         if len(self.document) + self._buffer_bytes + more > self._bytes_max:
             raise DataTooLarge(f"it has more than {self._bytes_max:,} bytes")
+
+
+def _encode_sorted(value: object) -> bytearray:
+    writer = DataWriter(sorts_sets=True)
+    writer.add(value)
+    return writer.document
 
 
 def encode_error(error: BaseException, trace: str) -> bytes:

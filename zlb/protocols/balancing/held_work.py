@@ -68,6 +68,8 @@ class BatchKind(NamedTuple):
     timeout_ns: int = 0
     parameters: tuple[int | str, ...] = ()
     """The number of positional arguments, and then the keywords in sorted order."""
+    feeds: bytes = b""
+    """A run expects one set of feed versions."""
 
 
 @dataclass(slots=True, eq=False)

@@ -121,4 +121,4 @@ def split_into_batches[Item](items: list[Item]) -> Iterator[list[Item]]:
 def _estimate_bytes(item: object) -> int:
     """Return about how many bytes an item takes: parameters, hits and values count, the rest is small."""
     data = getattr(item, "params", b"") or getattr(item, "value", b"")
-    return len(data) + 76 * len(getattr(item, "hits", ())) + 128
+    return len(data) + len(getattr(item, "feeds", b"")) + 76 * len(getattr(item, "hits", ())) + 128

@@ -113,7 +113,7 @@ class TaskRuns(Core):
         self.batches[run_id] = RunningBatch(worker, requests, now)
         first = requests[0].sent
         arguments = [held.sent.params for held in requests]
-        self._run(run_id, Serve(worker, first.task, arguments, first.timeout_ns))
+        self._run(run_id, Serve(worker, first.task, arguments, first.timeout_ns, first.feeds))
 
     def end_batch(self, now: int, run_id: RunId) -> RunningBatch:
         batch = self.batches.pop(run_id)

@@ -34,6 +34,7 @@ from zlb.core.grid_errors import Refused, Unreachable, WorkerLost
 from zlb.core.limits import SECOND, TASKS_HELD_BYTES_MAX, TASKS_HELD_MAX
 from zlb.core.timers import NEVER
 from zlb.core.work import Ending
+from zlb.drivers.feed_versions import feed_versions
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
 from zlb.drivers.step_thread import StepThread
@@ -46,6 +47,7 @@ from zlb.nodes.request_submitter import RequestSubmitter
 from zlb.protocols.balancing.requests.client import RequestEnded, Unserved
 from zlb.protocols.balancing.requests.lanes import Request
 from zlb.protocols.balancing.requests.replicas import Wanted
+from zlb.tasks.named_calls import CalledTask
 from zlb.tasks.requests.payloads import pack_arguments, read_answer
 
 QUICK_BYTES_MAX, QUICK_VALUES_MAX = 256 << 10, 1_000
@@ -90,23 +92,24 @@ class RequestConnection:
     # -- for any thread
 
     def submit(
-        self, task: str, args: Sequence[Any], kwargs: Mapping[str, Any], options: Options
+        self, task: CalledTask, args: Sequence[Any], kwargs: Mapping[str, Any], options: Options
     ) -> Future[Any]:
         """Raise what `pack_arguments` does, and `Refused` if too many requests are unfinished."""
         submitted_at = time.monotonic_ns()
-        params = pack_arguments(task, args, kwargs)
+        params = pack_arguments(task.name, args, kwargs)
         request = Request(
             id=next(self._ids),
-            wanted=Wanted(task, options.labels),
+            wanted=Wanted(task.name, options.labels, task.origin),
             params=params,
             timeout_ns=options.timeout_ns,
             retries=options.retries,
             queue_timeout_ns=math.ceil((options.queue_timeout or 0) * SECOND),
             submitted_at=submitted_at,
+            feeds=feed_versions.pack_trailer(),
         )
         is_sent = partial(self._node.requests.is_sent, request.id)
         future: Future[Any] = Future(partial(self._cancel, request.id), is_sent)
-        future.function_name = task
+        future.function_name = task.name
         with self._changed:
             self._check_room(request)
             self._open[request.id] = request, future

@@ -12,11 +12,11 @@ from typing import Annotated
 
 import msgspec
 
-from zlb.calls.named_tasks import NamedTask
-from zlb.calls.task_batches import describe_default
+from zlb.calls.named_tasks import NamedTask, find_origin
 from zlb.calls.task_functions import describe_failure
-from zlb.core.limits import DATA_TEXT_MAX, NODE_ID_BYTES_MAX, SERVED_TASKS_MAX
-from zlb.core.message import Key
+from zlb.core.limits import DATA_TEXT_MAX, NODE_ID_BYTES_MAX, SERVED_TASKS_MAX, TEXT_BYTES_MAX
+from zlb.core.message import Key, Text
+from zlb.drivers.feed_versions import feed_versions
 from zlb.tasks.requests.payloads import answer_batch
 from zlb.wire.request_messages import BatchSize
 
@@ -32,7 +32,7 @@ class ImportReport(msgspec.Struct, frozen=True):
     trace: str = ""
     is_usage_error: bool = False
     """Whether the peer's options are at fault, and not an exception in the user's code."""
-    warnings: Annotated[tuple[str, ...], msgspec.Meta(max_length=SERVED_TASKS_MAX)] = ()
+    origins: Annotated[dict[Key, Text], msgspec.Meta(max_length=SERVED_TASKS_MAX)] = {}
 
 
 class _WrongModules(Exception):
@@ -46,8 +46,8 @@ def import_tasks(modules: Sequence[str], directory: str) -> bytes:
     try:
         _tasks.update(_find_tasks(modules, directory))
         sizes = {name: task.batch or 1 for name, task in _tasks.items()}
-        warnings = [describe_default(task.function) for task in _tasks.values() if task.batch]
-        report = ImportReport(sizes, warnings=tuple(filter(None, warnings)))
+        origins = {name: find_origin(task)[-TEXT_BYTES_MAX:] for name, task in _tasks.items()}
+        report = ImportReport(sizes, origins=origins)
     except _WrongModules as error:
         report = ImportReport(failure=str(error), is_usage_error=True)
     except BaseException as error:  # noqa: BLE001 - whatever the user's module raises goes to the peer's log
@@ -79,10 +79,11 @@ def _find_tasks(modules: Sequence[str], directory: str) -> dict[str, NamedTask]:
     return found
 
 
-def serve_requests(task: str, requests: Sequence[bytes]) -> bytes:
+def serve_requests(task: str, requests: Sequence[bytes], feeds: bytes) -> bytes:
     """Return the packed `Served.answers`, which are empty if this process lacks the task."""
     if task not in _tasks:  # the pool has started this process in place of one that has just died
         return _encode(())
+    feed_versions.take_trailer(feeds)
     return _encode(answer_batch(task, _tasks[task], requests))
 
 

@@ -30,7 +30,6 @@ from zlb.core.limits import REQUEST_BYTES_MAX, TEXT_BYTES_MAX
 from zlb.core.work import Ending, Serve, Served
 from zlb.drivers.reactor import Reactor, Step
 from zlb.drivers.system.gpus import Gpus
-from zlb.log_once import log_once
 from zlb.nodes.peer import Peer
 from zlb.nodes.peer_parts.life import PeerPhase
 from zlb.protocols.balancing.requests.worker_roster import (
@@ -89,7 +88,7 @@ class RequestWorkers:
 
     def run(self, run_id: RunId, work: Serve) -> None:
         on_end = partial(self._on_served, run_id, work)
-        arguments = work.task, work.requests
+        arguments = work.task, work.requests, work.feeds
         self._submit(work.worker, self._serve_requests, arguments, on_end, work.timeout_ns)
 
     def _start(self, worker: int) -> None:
@@ -139,12 +138,12 @@ class RequestWorkers:
 
     def _on_imported(self, worker: int, batch: Batch, end: BatchEnd, now: int) -> list[Effect]:
         report = _read_report(batch, end)
-        for warning in report.warnings:  # each worker reports the same
-            log_once(escape_controls(warning[:TEXT_BYTES_MAX]))
         failure = report.failure
         if self._confinement:
             failure += SANDBOX_HINT
-        imported = Imported(worker, report.tasks, failure, report.trace, report.is_usage_error)
+        imported = Imported(
+            worker, report.tasks, failure, report.trace, report.is_usage_error, report.origins
+        )
         return self._peer.on_request_worker(now, imported)
 
     def _on_served(self, run_id: RunId, work: Serve, batch: Batch, end: BatchEnd, now: int) -> list[Effect]:

@@ -31,7 +31,7 @@ def find_kind(sent: SentRequest, size: int) -> BatchKind:
         return BatchKind(sent.task)  # it runs alone, and the worker reports what is wrong with it
     if not (positional or keywords):  # the function could not tell how many results to return
         return BatchKind(sent.task)
-    return BatchKind(sent.task, size, sent.timeout_ns, (len(positional), *sorted(keywords)))
+    return BatchKind(sent.task, size, sent.timeout_ns, (len(positional), *sorted(keywords)), sent.feeds)
 
 
 @dataclass(slots=True)

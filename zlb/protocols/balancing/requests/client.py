@@ -27,6 +27,7 @@ from zlb.core.ids import NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
 from zlb.core.node import Core
+from zlb.core.task_origins import find_namesakes
 from zlb.core.timers import NEVER
 from zlb.core.work import Ending
 from zlb.protocols.balancing.outbox import split_into_batches
@@ -361,6 +362,7 @@ class RequestClient(Core):
             is_placed=is_placed,
             others=tuple(others),
             start_by=replica.translate_time(entry.start_by) if request.queue_timeout_ns else 0,
+            feeds=request.feeds,
         )
         replica.begin_attempt(now, sent, request.id)
         self._changed_replicas[node] = None
@@ -447,17 +449,31 @@ class RequestClient(Core):
         lane = self._lanes[wanted] = self._idle_lanes.pop(wanted, Lane(wanted))
         if lane.changes_seen != self._changes:
             lane.health.keep_sessions({node: replica.began_at for node, replica in self._replicas.items()})
-            for node in [*lane.replicas, *self._replicas]:
+            for node in [*lane.origins, *self._replicas]:
                 self._update_replica(now, lane, node)
         return lane
 
     def _update_replica(self, now: int, lane: Lane, node: NodeId) -> None:
         """Add a peer to a lane or remove it, as its present offer says."""
+        was_ambiguous = lane.is_ambiguous
+        lane.origins.pop(node, None)
+        replica = self._replicas.get(node)
+        if replica and lane.wanted.suits(replica.offer):
+            lane.origins[node] = lane.wanted.find_origin(replica.offer)
+        lane.is_ambiguous = find_namesakes(lane.origins.values()) is not None
+        self._update_window(now, lane, node)
+        if lane.is_ambiguous != was_ambiguous:
+            for other in lane.origins:
+                self._update_window(now, lane, other)
+
+    def _update_window(self, now: int, lane: Lane, node: NodeId) -> None:
         if node in lane.replicas:
             lane.window = lane.window.add(lane.replicas.pop(node), -1)
             lane.served_until = now
+        if node not in lane.origins or lane.is_ambiguous:
+            return
         replica = self._replicas.get(node)
-        if replica and replica.offer.state is ServiceState.READY and lane.wanted.suits(replica.offer):
+        if replica and replica.offer.state is ServiceState.READY:
             lane.replicas[node] = size_window(replica.offer, lane.wanted.task)
             lane.window = lane.window.add(lane.replicas[node])
             self._changed_lanes[lane] = None
@@ -508,4 +524,4 @@ class RequestClient(Core):
 
 def _describe_service(offer: RequestsOffer) -> tuple[object, ...]:
     """Return the fields of an offer that decide which requests the peer gets."""
-    return offer.state, offer.tasks, offer.workers, offer.batches
+    return offer.state, offer.tasks, offer.workers, offer.batches, offer.origins

@@ -39,6 +39,7 @@ class Service(NamedTuple):
     failure: str = ""
     batches: tuple[int, ...] = ()
     """How many requests of each task can share a run."""
+    origins: tuple[str, ...] = ()
 
 
 class OfferTerms(NamedTuple):
@@ -137,6 +138,7 @@ class RequestDesk(Subcore):
             failure=self._service.failure,
             clock_ns=now,
             batches=self._service.batches,
+            origins=self._service.origins,
         )
         self._send(client, offer)
 

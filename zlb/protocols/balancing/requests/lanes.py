@@ -25,6 +25,8 @@ class Request(NamedTuple):
     queue_timeout_ns: int = 0
     submitted_at: int = 0
     """When the queue timeout, if any, has begun."""
+    feeds: bytes = b""
+    """See `SentRequest`."""
 
 
 @dataclass(slots=True, eq=False)
@@ -53,6 +55,10 @@ class Lane:
     wanted: Wanted
     backlog: OrderedDict[int, OpenRequest] = field(default_factory=OrderedDict)
     health: ReplicaHealth = field(default_factory=ReplicaHealth)
+    origins: dict[NodeId, str] = field(default_factory=dict)
+    """The peers whose offers suit them, ready or not, and the function that each serves."""
+    is_ambiguous: bool = False
+    """Whether those are different functions. Then no peer gets a request."""
     replicas: dict[NodeId, Window] = field(default_factory=dict)
     """The peers that are ready for them."""
     window: Window = field(default_factory=Window)

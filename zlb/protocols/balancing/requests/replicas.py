@@ -9,6 +9,7 @@ from typing import NamedTuple
 from zlb.core.ids import NodeId
 from zlb.core.labels import match_label
 from zlb.core.limits import COUNT_MAX, MS
+from zlb.core.task_origins import find_namesakes, is_same_origin
 from zlb.protocols.balancing.policy import Candidate
 from zlb.protocols.balancing.requests.unconfirmed import Unconfirmed
 from zlb.protocols.membership.links import Links
@@ -32,9 +33,17 @@ class Wanted(NamedTuple):
 
     task: str
     labels: tuple[str, ...] = ()
+    origin: str = ""
+    """The task's module and name. Empty if the program has given only the name."""
 
     def suits(self, offer: RequestsOffer) -> bool:
-        return self.task in offer.tasks and self.has_labels(offer)
+        if self.task not in offer.tasks or not self.has_labels(offer):
+            return False
+        return is_same_origin(self.origin, self.find_origin(offer))
+
+    def find_origin(self, offer: RequestsOffer) -> str:
+        """Return which function a peer serves under this name; empty if it does not say."""
+        return dict(zip(offer.tasks, offer.origins, strict=False)).get(self.task, "")
 
     def has_labels(self, offer: RequestsOffer) -> bool:
         return all(match_label(label, offer.labels) for label in self.labels)
@@ -110,9 +119,10 @@ def explain_absence(
 ) -> Absence:
     """`former` has the last offer with tasks of each peer, including those that have left."""
     offers = {node: replica.offer for node, replica in linked.items() if wanted.has_labels(replica.offer)}
-    possible = {
-        node: offer for node, offer in offers.items() if wanted.task in offer.tasks or not offer.tasks
-    }
+    possible = {node: offer for node, offer in offers.items() if wanted.suits(offer) or not offer.tasks}
+    if namesakes := find_namesakes(map(wanted.find_origin, possible.values())):
+        advice = "submit the function instead of its name, or rename one"
+        return Absence(f"peers offer both {' and '.join(namesakes)}: {advice}", False)
     for node, offer in possible.items():
         if offer.state is ServiceState.IMPORTING:
             return Absence(f"{node} is still importing its tasks", True)
@@ -128,6 +138,9 @@ def explain_absence(
             return Absence("; ".join([f"its replica {node} has left", *failures[:1]]), True)
     if failures:
         return Absence(failures[0], False)
+    if others := sorted(set(filter(None, map(wanted.find_origin, offers.values())))):
+        advice = "if that is the same task, submit its name"
+        return Absence(f"the peers offer {others[0]}, and not {wanted.origin}: {advice}", False)
     tasks = sorted({task for replica in linked.values() for task in replica.offer.tasks})
     if wanted.task in tasks:
         return Absence("the peers that offer the task lack these labels", False)

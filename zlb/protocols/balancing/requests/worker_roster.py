@@ -14,6 +14,7 @@ are never used again.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from types import MappingProxyType
 from typing import NamedTuple
 
 from zlb.core.events import CallEvent, Notice
@@ -62,6 +63,8 @@ class Imported(NamedTuple):
     trace: str = ""
     is_usage_error: bool = False
     """Whether the peer's options are at fault, and not an exception in the user's code."""
+    origins: Mapping[str, str] = MappingProxyType({})
+    """The module and name of each task."""
 
 
 class Exited(NamedTuple):
@@ -78,7 +81,7 @@ class WorkerRoster(Subcore):
         self._slots = slots
         self._last_number = 0
         self._importing: set[int] = set()
-        self._ready: dict[int, Mapping[str, int]] = {}
+        self._ready: dict[int, Imported] = {}
         """The idle and the serving workers, with their tasks."""
         self._idle: list[int] = []
         self._failure = ""
@@ -110,7 +113,7 @@ class WorkerRoster(Subcore):
         if not imported.tasks:
             self._on_import_failed(now, imported)
             return
-        self._ready[imported.worker] = imported.tasks
+        self._ready[imported.worker] = imported
         self._idle.append(imported.worker)
         if len(self._ready) == self._slots:
             self._failure = ""
@@ -161,6 +164,10 @@ class WorkerRoster(Subcore):
             state = ServiceState.FAILED if failure else ServiceState.IMPORTING
             self.service = self.service._replace(state=state, workers=0, failure=failure)
             return
-        tasks = tuple(sorted(set.intersection(*map(set, self._ready.values()))))
-        batches = tuple(min(sizes[task] for sizes in self._ready.values()) for task in tasks)
-        self.service = Service(ServiceState.READY, tasks, len(self._ready), failure, batches)
+        ready = self._ready.values()
+        served = [{(task, one.origins.get(task, "")) for task in one.tasks} for one in ready]
+        origins = dict(sorted(set.intersection(*served)))
+        batches = tuple(min(one.tasks[task] for one in ready) for task in origins)
+        self.service = Service(
+            ServiceState.READY, tuple(origins), len(ready), failure, batches, tuple(origins.values())
+        )
