@@ -154,7 +154,13 @@ def test_a_second_tab_of_a_browser_takes_over_with_its_credit(hall):
     hall.book.record_jobs({"j": {name_browser("a" * 16): 7}})
     hall.offer(work(hall.first))
     first, second = hall.connect("a"), hall.connect("a")
-    assert first.heard["end"] == {"type": "end", "reason": COPIED, "retry": False, "is_over": True}
+    assert first.heard["end"] == {
+        "type": "end",
+        "reason": COPIED,
+        "retry": False,
+        "is_over": True,
+        "may_repeat": False,
+    }
     second.say(run=5, busy_ms=1)
     assert hall.offer(work(hall.first)) == [0, 1, 0]
     assert hall.first.results == [5] and second.heard["credit"]["integers"] == 7

@@ -1,6 +1,7 @@
 """Whole searches with a user's kernel in real browsers."""
 
 import platform
+import signal
 
 import pytest
 from playwright.sync_api import expect
@@ -18,7 +19,9 @@ from tests.support.lent_searches import (
 )
 from tests.support.pages import MOUSE, button, read_credit, read_name, start_lending
 from tests.support.ports import free_ports
+from tests.support.processes import ENOUGH_S, Peer
 from tests.support.web import HOSTILE
+from zlb.browsers.sessions import NOT_RUNNING
 
 pytestmark = [pytest.mark.slow, pages.NEEDS_CHROMIUM]
 steady_network, chromium, visit = pages.steady_network, pages.chromium, pages.visit
@@ -84,6 +87,44 @@ def test_chromium_helps_a_search_to_its_end(spawn, page, visit, tmp_path):
         expect(one.locator("#toggle")).to_be_hidden()
         expect(one.locator("#own-code")).to_be_visible()
     assert read_credit(page) == count_by_browsers(done)
+
+
+@pytest.mark.nightly
+def test_a_tab_joins_a_repeated_search_and_its_share_is_told_truthfully(spawn, page, tmp_path):
+    (port,) = free_ports(1)
+    words = write_kernel(tmp_path), *LOCAL, "--lend", f"--listen=127.0.0.1:{port}"
+
+    def start(searched):
+        return spawn(Peer, "zlb.cli.commands.submit", *words, f"--range={searched}", more=NARROW)
+
+    first = start(f"{START}:+{3 * 10**8}")
+    page.goto(first.wait_for("Lend a browser: (.*)")[1])
+    first.wait_for("The link works while this command runs")
+    MOUSE.use(button(page, "Start"))
+    first.wait_for("browsers did .* of the work, but saved 0.*this machine has repeated the rest")
+    expect(page.locator("#problem")).to_contain_text("Lending has ended")
+    first.popen.wait(ENOUGH_S)
+    with page.expect_event("requestfailed"):
+        pass
+    second = start(f"{START}:{2 * START}")
+    expect(page.locator("#status")).to_contain_text("Computing as")
+    expect(page.locator("#problem")).to_have_text("")
+    second.end(signal.SIGINT)
+    expect(page.locator("#problem")).to_have_text(NOT_RUNNING)
+    for _ in range(2):  # the first attempt to reconnect has failed when the second begins
+        page.wait_for_event("websocket")
+    expect(page.locator("#problem")).to_have_text(NOT_RUNNING)
+
+
+def test_a_tab_whose_link_has_expired_says_that_its_credit_may_be_incomplete(spawn, page, tmp_path):
+    search = LentSearch(spawn, write_kernel(tmp_path), *LOCAL)
+    page.goto(search.url)
+    expect(page.locator("#own-code")).to_be_visible()
+    expect(page.locator("#credit-note")).to_be_hidden()
+    page.route(
+        "**/lend/info", lambda route: route.fulfill(status=403, content_type="text/plain", body="expired")
+    )
+    expect(page.locator("#credit-note")).to_be_visible()
 
 
 @pytest.mark.nightly

@@ -355,7 +355,7 @@ def test_only_a_tab_at_another_address_confirms_a_tabs_answer(doubter):
     stranger = doubter.join("browser-c", host="10.0.0.2")
     doubter.take()
     claim(doubter, stranger, "hit")
-    assert len(doubter.ended[2].hits) == 1 and not doubter.accused
+    assert len(doubter.ended[2].hits) == 1 and not doubter.accused and not doubter.runs.repeated
 
 
 @pytest.mark.parametrize(("texts", "lazy"), [(("true", "hit"), "browser-a"), (("hit", "true"), "browser-b")])

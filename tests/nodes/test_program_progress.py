@@ -51,7 +51,7 @@ def test_a_few_peers_get_reports_and_only_when_there_is_news():
     for _ in range(100):
         program.tally.add(1, "p0")
         program.world.run(program.world.now + SECOND // 20)
-    ((line, _, _),) = program.after(3).programs
+    ((line, *_),) = program.after(3).programs
     assert (line.done, line.size, line.status) == (100, 100, "running")
     assert all(row.report.sequence <= 7 for row in program.list_reports().values())
 
@@ -142,7 +142,7 @@ def test_a_guest_cannot_make_up_programs():
     ],
 )
 def test_a_job_follows_its_report_and_its_program(links, changes, age_s, status, detail, eta_s):
-    ((line, _, progress),) = list_jobs(
+    ((line, _, progress, _),) = list_jobs(
         *(make_status(link=link, **changes) for link in links), now=age_s * SECOND
     )
     assert (line.status, line.detail, progress.eta_s) == (status, detail, eta_s)

@@ -3,9 +3,9 @@
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
-from playwright.sync_api import Browser, sync_playwright
+from playwright.sync_api import Browser, Playwright, sync_playwright
 
 HEADLESS_SHELL = shutil.which("chromium-headless-shell")
 """The same engine without the browser's windows, which take most of the CPU time even if they are not shown."""
@@ -23,13 +23,13 @@ FLAGS = (
 )
 
 
-@contextmanager
-def open_chromium(program: str | None = CHROMIUM, lan_address: str = "127.0.0.1") -> Iterator[Browser]:
+def launch_chromium(playwright: Playwright, program: str | None, lan_address: str) -> closing[Browser]:
     """`lan_address` is where `LAN_NAME` leads."""
     rules = f"--host-resolver-rules=MAP {LAN_NAME} {lan_address}, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=program, args=(*FLAGS, rules))
-        try:
-            yield browser
-        finally:
-            browser.close()
+    return closing(playwright.chromium.launch(executable_path=program, args=(*FLAGS, rules)))
+
+
+@contextmanager
+def open_chromium(program: str | None = CHROMIUM, lan_address: str = "127.0.0.1") -> Iterator[Browser]:
+    with sync_playwright() as playwright, launch_chromium(playwright, program, lan_address) as browser:
+        yield browser

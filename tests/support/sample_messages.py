@@ -57,7 +57,7 @@ SAMPLES: list[Message] = [
                       hash_devices=(status.DeviceStatus("opencl:0", "Fast", "hashing", "md5", 2e10),),
                       served=(status.TaskStatus("predict", 2, 1, 3, 40, 5, 9),)),
     status.JobStatus("j", 1, "sha256", "shares", "running", "", 3, 1, 1, 2, 1, 9, (Hit(0, b"d"),),
-                     (status.WorkerStatus("p1", 1, 0.5, ""),), 1, (14, 9, 0), b"\x80"),
+                     (status.WorkerStatus("p1", 1, 0.5, ""),), 1, (14, 9, 0), b"\x80", "nonce"),
     status.Forwarded("u1", "c1", b"frame", "browser-1"),
     m.Hello("p1", 1, "tcp://127.0.0.1:7001", "tcp://127.0.0.1:7002", "tcp://127.0.0.1:7003"),
     m.Hello("~" * 64, TOP, "inproc://a", "", ""),

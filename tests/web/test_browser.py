@@ -18,7 +18,8 @@ from tests.support import bitcoind, pages
 from tests.support.browsers import LAN_NAME
 from tests.support.pages import AXE, MOUSE, button, open_card, start_lending
 from tests.support.ports import free_ports
-from tests.support.processes import Peer, pause, spawning, start_peer
+from tests.support.processes import Peer, Process, pause, spawning, start_peer
+from tests.support.skips import needs_programs
 from tests.support.waiting import wait_until
 from tests.support.web import HOSTILE, WebServer, detach_failing_run
 from zlb import Grid
@@ -32,6 +33,7 @@ pytestmark = [pytest.mark.slow, pages.NEEDS_CHROMIUM]
 steady_network, chromium, visit = pages.steady_network, pages.chromium, pages.visit
 GUIDE = Path(__file__).parents[2] / "docs/guides/web.md"
 NGINX = shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
+MAKE_CERTIFICATE = "openssl req -x509 -newkey rsa:2048 -nodes -keyout key -out cert -subj /CN=test"
 START = 10**12
 ENDLESS = {"range": f"{START}:+8T", "difficulty": 200}
 ON_RESULT = """
@@ -187,14 +189,18 @@ def test_a_killed_peer_turns_red_and_a_stopped_server_is_noticed(spawn, peer, vi
 def start_nginx(tmp_path):
     processes = []
 
-    def start(port, location):
+    def start(port, location, is_tls=False):
+        listen = f"listen 127.0.0.1:{port};"
+        if is_tls:
+            subprocess.run(MAKE_CERTIFICATE.split(), cwd=tmp_path, check=True, capture_output=True)
+            listen = f"listen 127.0.0.1:{port} ssl; ssl_certificate cert; ssl_certificate_key key;"
         temporary = " ".join(
             f"{kind}_temp_path t;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
         )
         (tmp_path / "zlb.htpasswd").write_text("ann:{PLAIN}secret\n")
         (tmp_path / "nginx.conf").write_text(
             "daemon off; master_process off; pid pid; events {}"
-            f"http {{ access_log off; {temporary} server {{ listen 127.0.0.1:{port}; {location} }} }}"
+            f"http {{ access_log off; {temporary} server {{ {listen} {location} }} }}"
         )
         processes.append(
             subprocess.Popen([NGINX, "-e", "stderr", "-p", tmp_path, "-c", tmp_path / "nginx.conf"])
@@ -231,6 +237,45 @@ def test_both_pages_work_behind_the_nginx_block_of_the_guide(grid, spawn, visit,
     expect(bookmarked.locator("#credit")).not_to_have_text("0")
     assert server.process.end(signal.SIGTERM) == 0
     expect(dashboard.locator("#problem")).to_contain_text("The proxy answered with HTTP status 502.")
+
+
+@pytest.mark.skipif(NGINX is None, reason="nginx is not installed")
+@needs_programs("openssl")
+def test_the_dashboard_steers_a_search_behind_nginx_with_tls(grid, spawn, visit, start_nginx):
+    (native, _), (port,) = grid, free_ports(1)
+    public = f"https://{LAN_NAME}:{port}/zlb/"
+    server = WebServer(spawn, "--peer", native.endpoint, "--lend", "--public-url", public)
+    location = re.search(r"```nginx\n(.*?)```", GUIDE.read_text(), re.DOTALL)[1]
+    start_nginx(port, location.replace(":8700", f":{server.port}"), is_tls=True)
+    dashboard = visit(f"{public}#token={server.token}", ignore_https_errors=True)
+    expect(dashboard.locator("#connection")).to_have_text("Live")
+    card = open_card(MOUSE, dashboard, server.submit(**ENDLESS))
+    visitor = visit(server.lend_url, ignore_https_errors=True)
+    lend(visitor)
+    expect(visitor.locator("#credit")).not_to_have_text("0")
+    MOUSE.use(button(card, "Pause"))
+    expect(card.locator(".state")).to_have_text("paused")
+
+
+def test_a_withdrawn_search_stays_so_when_a_server_with_offer_restarts(grid, spawn, visit, tmp_path):
+    (native, _), (port,) = grid, free_ports(1)
+    words = (
+        "--peer",
+        native.endpoint,
+        "--json",
+        "--name=nonce",
+        "--difficulty=200",
+        f"--range={ENDLESS['range']}",
+    )
+    job = spawn(Process, "zlb.cli.commands.submit", *words).wait_for_event("accepted")["job"]
+    options = "--peer", native.endpoint, "--lend", "--offer", job, "--state-dir", str(tmp_path)
+    first = WebServer(spawn, *options, listen=f"127.0.0.1:{port}")
+    expect(visit(first.lend_url).locator("#jobs")).to_contain_text("Now: nonce (sha256)")
+    first.call(f"/api/jobs/{job}/withdraw", {})
+    assert first.process.end(signal.SIGTERM) == 0
+    second = WebServer(spawn, *options, listen=f"127.0.0.1:{port}")
+    assert second.wait_for("jobs", job=job)["offered"] is False
+    assert not second.read_offer()["jobs"]
 
 
 def test_a_thousand_peers_can_be_scrolled_and_filtered(server, visit):

@@ -27,17 +27,17 @@ class Office:
 
     def __init__(self, spawn, environment, folder):
         self._spawn, self._folder = spawn, folder
-        self._state = {"ZLB_STATE_DIR": str(folder / "state")}
-        self._environment = environment | self._state
+        self.state = {"ZLB_STATE_DIR": str(folder / "state")}
+        self._environment = environment | self.state
         (self._endpoint,) = free_endpoints(1)
         self.start_tracker("--bootstrap")
         at_tracker = "--tracker", self._endpoint
-        self.peer = start_peer(spawn, "--max-cpu", "5%", *at_tracker, more=self._state)
-        self.server = WebServer(spawn, *at_tracker, "--lend", more=self._state)
+        self.peer = start_peer(spawn, "--max-cpu", "5%", *at_tracker, more=self.state)
+        self.server = WebServer(spawn, *at_tracker, "--lend", more=self.state)
 
     def start_tracker(self, *options):
         words = f"--data={self._folder / 'log'}", "--listen", self._endpoint, *options
-        self.tracker = self._spawn(Tracker, "zlb.cli.commands.tracker", *words, more=self._state)
+        self.tracker = self._spawn(Tracker, "zlb.cli.commands.tracker", *words, more=self.state)
         self.tracker.wait_for("leads")
 
     def run(self, folder, command, *words):
@@ -113,7 +113,12 @@ def test_each_field_of_the_form_reaches_the_search(office, visit, hand):
     hand.use(button(page, "New search"))
     expect(form.get_by_role("alert")).to_be_hidden()
     name = f"by {type(hand).__name__}"
-    for label, text in {"Name": name, "Range": "0:1000", "Prefix": "ab", "Zero bits": "1.5"}.items():
+    for label, text in {
+        "Name": name,
+        "Range": "0:1000",
+        "Prefix": "ab",
+        "Difficulty (zero bits)": "1.5",
+    }.items():
         hand.type(form.get_by_label(label, exact=True), text)
     for field, label in {"kernel": "md5", "stop": "All hits", "match": "Equals a digest"}.items():
         hand.choose(form.locator(f"[name={field}]"), label)
@@ -181,6 +186,31 @@ def test_a_failed_run_is_read_and_retried(office, visit, hand, tmp_path):
     expect_controls(page.locator(".job"), "complete")
     hand.use(page.get_by_role("link", name="All jobs"))
     expect(page.locator("#peers")).to_be_visible()
+
+
+def test_a_page_shows_plain_output_then_the_successes_and_a_lost_server_once(office, spawn, visit, tmp_path):
+    job = office.run(
+        tmp_path, r"test -e fixed || { printf '\033[1;31mno {}\033[0m' >&2; exit 3; }", ":::", "it"
+    )
+    server = WebServer(spawn, "--peer", office.peer.endpoint, more=office.state)
+    server.wait_for("jobs", job=job, status="failed")
+    page = visit(server.url.replace("#", f"?job={job}#"))
+    expect(page.locator(".item .errors pre")).to_have_text("no it")
+    (tmp_path / "fixed").touch()
+    MOUSE.use(button(page, "Retry"))
+    expect(page.locator(".item .verdict").last).to_have_text("succeeded")
+    assert server.process.end(signal.SIGTERM) == 0
+    expect(page.locator("#problem")).to_contain_text("The server does not answer")
+    expect(page.locator("#job-problem")).to_have_text("")
+
+
+def test_the_form_refuses_a_huge_difficulty_and_a_card_says_that_it_omits_hits(office, visit):
+    page = visit(office.server.url)
+    job = office.server.submit(range="0:30", difficulty=0, stop="all")
+    expect(open_card(MOUSE, page, job).locator(".hits-note")).to_have_text("These are the latest 20 of 30.")
+    MOUSE.use(button(page, "New search"))
+    MOUSE.type(field := page.get_by_label("Difficulty"), "1e30")
+    assert field.evaluate("field => field.validity.rangeOverflow")
 
 
 def test_a_running_run_is_steered_from_a_new_tab(office, visit, tmp_path):
@@ -266,7 +296,7 @@ def test_errors_leave_when_the_tracker_is_back(office, visit):
     card = open_card(MOUSE, page, job)
     office.tracker.end(signal.SIGKILL)
     MOUSE.use(button(card, "Pause"))
-    expect(card.get_by_role("alert")).to_contain_text("tracker")
+    expect(card.get_by_role("alert")).to_contain_text(re.compile("tracker.*may still take effect"))
     expect(page.locator("#problem")).to_contain_text("tracker")
     office.start_tracker()
     expect(page.get_by_role("alert")).to_have_count(0)

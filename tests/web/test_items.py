@@ -255,3 +255,15 @@ def test_a_reopened_search_does_not_show_its_earlier_end(error, label):
     builder.update(observe([], jobs={line.job: report}), TrackerPoll(jobs=[line], error=error), {}, [])
     (row,) = builder.latest.jobs
     assert (row["label"], row["detail"], row["resumable"]) == (label, error, True)
+
+
+def test_a_forgotten_search_leaves_although_its_coordinator_has_reported_it():
+    report = ReportedJob(describe_job(Bench(nodes=[]).core, 0), 0, "p-1")
+    state = Mock(members=())
+    builder = SnapshotBuilder()
+    builder.update(observe([], jobs={"j": report}), TrackerPoll(state, jobs=[report.to_line(0)]), {}, [])
+    builder.update(observe([], jobs={"j": report}), TrackerPoll(), {}, [])
+    assert len(builder.latest.jobs) == 1, "without trackers, its coordinator speaks for it"
+    for seen in observe([], jobs={"j": report}), observe([]):
+        builder.update(seen, TrackerPoll(state), {}, [])
+        assert not builder.latest.jobs

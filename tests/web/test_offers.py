@@ -30,7 +30,7 @@ def grid(tmp_path):
 
 @pytest.fixture
 def offer(grid):
-    made = GridOffers(grid, HASHES, ())
+    made = GridOffers(grid, HASHES, (), set())
     return lambda *rows: made.update(observe([]), GridSnapshot(jobs=list(rows))).works
 
 
@@ -69,3 +69,23 @@ def test_tabs_follow_a_kernel_into_its_new_folder(grid, offer, monkeypatch):
         assert work.lender.folder.job == folder and work.job.own_code
         relays.append(work.lender)
     assert relays[0] is relays[1]
+
+
+@pytest.mark.parametrize("by_default", [True, False])
+def test_a_restarted_server_names_what_its_predecessor_had_offered(grid, by_default, monkeypatch):
+    listed = set()
+    GridOffers(grid, HASHES, (), listed).update(observe([]), GridSnapshot(jobs=[row("a", offered=True)]))
+    grid.node.offers_by_default = by_default
+    again = GridOffers(grid, HASHES, (), listed)
+    again.update(observe([]), GridSnapshot())
+    works = again.update(observe([]), GridSnapshot(jobs=[row("a", "ended"), row("secret", "ended")])).works
+    assert [work.job.name for work in works] == ["a"] * by_default
+    monkeypatch.setattr(offers, "FINDING_S", -1)
+    again.update(observe([]), GridSnapshot())
+    assert not listed
+
+
+def test_the_owner_learns_that_a_named_job_stays_withdrawn(grid, caplog):
+    grid.node.offers["a"] = False
+    assert not GridOffers(grid, HASHES, ["a"], set()).update(observe([]), GridSnapshot(jobs=[row("a")])).works
+    assert "browsers cannot join a: it was withdrawn" in caplog.text

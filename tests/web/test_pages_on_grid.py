@@ -1,19 +1,24 @@
-"""Both pages over TLS in a closed grid. The browser, the server, the submitter and a keeper are four machines."""
+"""Both pages across machines: browsers, servers, submitters and keepers each have a network namespace."""
 
+import itertools
+import json
 import shlex
 import subprocess
+from contextlib import ExitStack
+from functools import partial
 
 import pytest
-from playwright.sync_api import expect
+from playwright.sync_api import expect, sync_playwright
 
 from tests.support import pages
-from tests.support.browsers import CHROMIUM, LAN_NAME, open_chromium
+from tests.support.browsers import CHROMIUM, LAN_NAME, launch_chromium
 from tests.support.internet import Internet, explain_unavailable
 from tests.support.keeper_lab import Lab
-from tests.support.lent_searches import ENDLESS, PLANTED, STEP
+from tests.support.lent_searches import ENDLESS, PLANTED, STEP, LentSearch, write_kernel
 from tests.support.pages import KEYBOARD, MOUSE, PHONE, button, open_card, start_lending
 from tests.support.processes import ENOUGH_S, Peer, Process
 from tests.support.skips import needs_programs
+from tests.support.waiting import wait_until
 from zlb.protocols.membership.admission import GridRole
 
 pytestmark = [pytest.mark.slow, pages.NEEDS_CHROMIUM, pytest.mark.nightly]
@@ -29,25 +34,95 @@ SEARCH = (
 
 
 @pytest.fixture
-def lab(tmp_path, spawn):
+def internet():
     if why := explain_unavailable():
         pytest.skip(why)
     with Internet() as internet:
-        yield Lab(internet, tmp_path, spawn)
+        yield internet
 
 
 @pytest.fixture
-def phone(lab, tmp_path):
+def lab(internet, tmp_path, spawn):
+    return Lab(internet, tmp_path, spawn)
+
+
+@pytest.fixture
+def open_browser(tmp_path):
+    """Return a function that starts a browser on a host. For it, `LAN_NAME` is the host `server`."""
+    with sync_playwright() as playwright, ExitStack() as browsers:
+
+        def open_browser(host, server):
+            program = tmp_path / f"chromium-{next(numbers)}"
+            program.write_text(f'#!/bin/sh\nexec {shlex.join(host.command(CHROMIUM))} "$@"\n')
+            program.chmod(0o755)
+            browser = browsers.enter_context(launch_chromium(playwright, str(program), server.address))
+            context = browser.new_context(ignore_https_errors=True, viewport=PHONE)
+            context.set_default_timeout(1000 * ENOUGH_S)
+            return context
+
+        numbers = itertools.count()
+        yield open_browser
+
+
+@pytest.fixture
+def phone(lab, open_browser):
     """A browser behind NAT, for which `LAN_NAME` is the owner's machine."""
-    program = tmp_path / "chromium"
-    program.write_text(
-        f'#!/bin/sh\nexec {shlex.join(lab.internet.add_host(nat=True).command(CHROMIUM))} "$@"\n'
-    )
-    program.chmod(0o755)
-    with open_chromium(str(program), lab.machines["owner"].host.address) as browser:
-        context = browser.new_context(ignore_https_errors=True, viewport=PHONE)
-        context.set_default_timeout(1000 * ENOUGH_S)
-        yield context
+    return open_browser(lab.internet.add_host(nat=True), lab.machines["owner"].host)
+
+
+def test_two_visitors_at_different_addresses_confirm_each_other(internet, open_browser, spawn, tmp_path):
+    home = internet.add_host()
+    words = write_kernel(tmp_path), "--local=1", "--all", "--listen=0.0.0.0:8700", f"--host={LAN_NAME}"
+    search = LentSearch(partial(spawn, prefix=home.command()), *words)
+    visitors, slices = [], (set(), set())
+
+    def note_slice(own, text):
+        if (message := json.loads(text))["type"] == "run":
+            own.add(message["run"])
+
+    for own in slices:
+        page = open_browser(internet.add_host(nat=True), home).new_page()
+        page.on("websocket", lambda socket, own=own: socket.on("framereceived", partial(note_slice, own)))
+        page.goto(search.url)
+        visitors.append((page, start_lending(MOUSE, page)))
+
+    def have_shared_slices():
+        page.evaluate("0")  # which delivers the events
+        return len(slices[0] & slices[1]) >= 3
+
+    wait_until(have_shared_slices)
+    for page, _ in visitors:
+        expect(page.locator("#credit")).not_to_have_text("0")
+    search.process.wait_for_event("hit")
+    done = search.interrupt()
+    search.check_planted(done)
+    assert not search.list_events("accused")
+    assert all(any(line["peer"].startswith(name) for line in done["credit"]) for _, name in visitors)
+
+
+@pytest.mark.timeout(400)
+def test_the_job_of_a_dead_keeper_has_no_answer_until_it_is_forgotten(lab, open_browser, spawn):
+    job = lab.zlb(
+        "laptop", "run", "--detach", "--keeper=keeper", "sleep 600 # {}", ":::", *"123456"
+    ).out.strip()
+    cards = {}
+    for name in "laptop", "owner":
+        machine = lab.machines[name]
+        server = spawn(
+            Process, "zlb.cli.main", "web", "--json", prefix=machine.host.command(), more=machine.environment
+        )
+        page = open_browser(machine.host, machine.host).new_page()
+        page.goto(server.wait_for_event("listening")["url"])
+        cards[name] = page.locator(".job", has_text=job)
+        expect(cards[name].locator(".state")).to_have_text("running")
+    lab.wait_until(lambda: "worker" in lab.zlb("laptop", "status", job).out)
+    lab.switch_off("keeper")
+    for card in cards.values():
+        expect(card.locator(".state")).to_have_text("no answer")
+    assert "no answer" in lab.zlb("owner", "jobs").out
+    lab.zlb("laptop", "forget", job)
+    expect(cards["laptop"]).to_have_count(0)
+    assert job not in lab.zlb("laptop", "jobs").out
 
 
 @needs_programs("openssl")

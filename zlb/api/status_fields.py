@@ -117,7 +117,7 @@ def job_fields(line: JobLine, state: JobState) -> dict[str, Any]:
 
 
 def program_fields(job: ProgramJob, state: JobState) -> dict[str, Any]:
-    line, script, progress = job
+    line, script, progress = job.line, job.script, job.progress
     calls = {
         "script": script,
         "function": progress.name,

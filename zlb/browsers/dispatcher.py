@@ -60,7 +60,7 @@ class Dispatcher:
 
     def dismiss_all(self, reason: str, retry: bool = False, is_over: bool = False) -> None:
         for session in self._sessions.values():
-            session.end(reason, retry, is_over)
+            session.end(reason, retry, is_over, may_repeat=is_over)
 
     async def serve(self, request: web.Request, is_admitted: Callable[[], bool]) -> web.WebSocketResponse:
         """`is_admitted` is asked after the tab's first message: its link may have been replaced since the request."""

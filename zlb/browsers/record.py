@@ -58,6 +58,8 @@ class StoredLending(Struct):
     choices: dict[str, bool] = {}
     """By job: whether it was offered or withdrawn on the dashboard."""
     credit: CreditBook = field(default_factory=CreditBook)
+    listed: set[str] = set()
+    """The jobs that visitors were last shown. They still learn how those have ended."""
 
 
 class LendingRecord:
@@ -77,6 +79,7 @@ class LendingRecord:
         self._has_warned = False
         self.credit = self._stored.credit
         self.choices = self._stored.choices
+        self.listed = self._stored.listed
         self._choose_link(options.is_lifetime_chosen)
         try:
             self._write(self._encode())  # before anybody gets the link

@@ -24,7 +24,7 @@ from zlb.browsers.site import Site, WebOptions
 from zlb.protocols.tracker.job_state import State
 
 CLOSE_S = 3.0
-ENDED = "Lending has ended. Thank you."
+ENDED = "Lending has ended. Thank you. While this tab stays open, it helps again if the search is repeated."
 EXPIRED = "the lending link has expired, and the search goes on without browsers; see --expires"
 
 log = logging.getLogger("zlb")

@@ -56,6 +56,8 @@ class Farewell(Struct, tag_field="type", tag="end"):
     """Whether the page reconnects by itself. Without a reason, it does so at once."""
     is_over: bool = False
     """Whether it stops although nothing has gone wrong."""
+    may_repeat: bool = False
+    """Whether it starts again if a later server offers the same search."""
 
 
 class VolunteerSession:
@@ -76,9 +78,9 @@ class VolunteerSession:
         if self.outbox.qsize() > OUTBOX_MAX:
             self.end("The connection is too slow.", retry=True)
 
-    def end(self, reason: str, retry: bool = False, is_over: bool = False) -> None:
+    def end(self, reason: str, retry: bool = False, is_over: bool = False, may_repeat: bool = False) -> None:
         if not self.ended.done():
-            self.ended.set_result(Farewell(reason, retry, is_over))
+            self.ended.set_result(Farewell(reason, retry, is_over, may_repeat))
 
 
 class Lender(ABC):

@@ -102,6 +102,7 @@ class Claim(NamedTuple):
 
     tab: Tab
     found: Searched
+    start: int
 
     def find_withheld(self, other: Searched) -> int | None:
         """Return a hit of `other` that this result lacks. Both begin at the same integer."""
@@ -262,7 +263,7 @@ class TabRuns(KernelRuns):
             count = verdict.stopped_at - start
             tab.rate = count / claimed_s
             busy_ns = self._estimate_busy_ns(count, claimed_s, elapsed_s)
-            result = Claim(tab, verdict._replace(busy_ns=busy_ns, author=tab.name))
+            result = Claim(tab, verdict._replace(busy_ns=busy_ns, author=tab.name), start)
             if self._confirms and count:
                 self._weigh(run_id, lent.work, result)
             else:
@@ -298,6 +299,7 @@ class TabRuns(KernelRuns):
             return outcome
         # The tab's hits are confirmed, so one that home lacks shows that home has skipped it.
         proven = Hits.of(claim.found.hits).within([(0, outcome.stopped_at)])
+        self.repeated += outcome.stopped_at - claim.start
         return outcome._replace(hits=proven, author=claim.tab.name)
 
     def _check_claim(self, claim: Claim, other: Searched) -> None:

@@ -324,6 +324,8 @@ class SubmitterConfig(Struct, frozen=True):
     """If no peer has answered by then, the job is given up as unreachable."""
     timeout_ns: int | None = None
     """If the job has not ended by then, it is cancelled."""
+    name: str = ""
+    """What dashboards call the job."""
 
 
 class RaftConfig(Struct, frozen=True):

@@ -162,6 +162,8 @@ class JobEnded(NamedTuple):
     """What browsers had searched of the checkpoint from which it was resumed. Its submitter sets it."""
     by_earlier_kernels: tuple[Span, ...] = ()
     """What was searched before a retry has replaced its kernel."""
+    repeated_here: int = 0
+    """What this process has searched again, to confirm the results of browsers."""
 
     @property
     def has_ended_early(self) -> bool:
@@ -204,6 +206,13 @@ class JobWaits(NamedTuple):
 
     job: JobId
     why: str
+
+
+class JobPaused(NamedTuple):
+    """The process that coordinates a search without a tracker has paused or resumed it."""
+
+    job: JobId
+    is_paused: bool
 
 
 class JobWarning(NamedTuple):
@@ -440,6 +449,7 @@ Event = (
     | WorkBegan
     | WorkCredited
     | JobWaits
+    | JobPaused
     | JobWarning
     | JobPolled
     | TrackerOutage

@@ -39,6 +39,7 @@ class JobPeers:
 
     def __init__(self, endpoints: Sequence[Endpoint], state_dir: Path) -> None:
         bus = open_bus(draw_node_id("u"), state_dir, tuple(endpoints), dials_peers=True)
+        self.me = bus.me
         self.machine = find_machine(bus.me)
         self._keys = bus.keys
         self._node = JobAsker(bus.me, time.time_ns(), endpoints, random.Random())
@@ -80,6 +81,9 @@ class JobPeers:
             if has_machine or is_complete or now - began >= DISCOVER_S_MAX:
                 return sorted(found)
             time.sleep(POLL_S)
+
+    def has_links(self) -> bool:
+        return self._in_thread(lambda: bool(self._node.neighbours.linked))
 
     def _look(self) -> tuple[int, list[NodeId], bool, bool]:
         neighbours = self._node.neighbours

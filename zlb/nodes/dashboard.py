@@ -68,7 +68,6 @@ class ReportedJob(NamedTuple):
             Status(self.status.status) if self.status.status in list(Status) else Status.RUNNING
         )
         return JobLine(
-            name="",
             priority=PRIORITY_DEFAULT,
             coordinator=self.coordinator,
             submitted_wall_ns=submitted_wall_ns,
@@ -160,7 +159,9 @@ class DashboardNode(Observer):
         current = (
             row for node, report in nodes.items() if self._is_trusted(node) for row in report.status.programs
         )
-        programs = self._programs.list_jobs(now, current)
+        programs = self._programs.list_jobs(
+            now, current, [self.neighbours.me, *filter(self._is_trusted, nodes)]
+        )
         hidden = [node for node in self.list_hidden(now) if node not in self._gone_at]
         endpoints = {peer.endpoint for peer in peers} - {""}
         self._dead = {

@@ -48,6 +48,8 @@ class MonitoredNode(LinkedNode):
 
     browser_messages: tuple[type[Message], ...] = (TaskRequest, TaskReport)
     """What reaches `_on_linked` from a browser."""
+    job_name = ""
+    """Of a node that has only one job. Trackers know the names of the others."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -181,7 +183,7 @@ class MonitoredNode(LinkedNode):
             status = replace(status, has_kernel=has_kernel, kernel_version=version)
         self._out.append(self._address(dashboard, status))
         for coordinator in list(self._list_coordinators())[:STATUS_ROWS_MAX]:
-            self._out.append(self._address(dashboard, describe_job(coordinator, now)))
+            self._out.append(self._address(dashboard, describe_job(coordinator, now, self.job_name)))
 
     def _hide_errors(self, status: NodeStatus, dashboard: NodeId, via: NodeId) -> NodeStatus:
         """Remove what a dashboard may not see. Exceptions and tracebacks quote a program's items and source code."""
@@ -226,7 +228,7 @@ class MonitoredNode(LinkedNode):
         ended = [coordinator for coordinator in self._list_coordinators() if coordinator.ended is not None]
         for coordinator in ended:
             if coordinator.job.id not in self._reported_ends:
-                status = describe_job(coordinator, 0)
+                status = describe_job(coordinator, 0, self.job_name)
                 yield from (self._address(dashboard, status) for dashboard in self._dashboards)
         self._reported_ends = {coordinator.job.id for coordinator in ended}
 

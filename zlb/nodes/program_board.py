@@ -7,13 +7,14 @@ report, and whether it still lives, are added here from what its peers say.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import NamedTuple, cast
 
 from msgspec.structs import replace
 
 from zlb.core import humanize
 from zlb.core.call_progress import CallProgress, ProgramProgress
+from zlb.core.ids import find_machine
 from zlb.core.job_phase import JobStatus, Waiting, describe_phase
 from zlb.core.job_summary import JobSummary
 from zlb.core.limits import PRIORITY_DEFAULT, PROGRAMS_SHOWN_MAX, SECOND
@@ -26,6 +27,7 @@ STALLED_NS, STALLED_CALLS = 30 * SECOND, 5
 """A rate is out of date once no call has ended for this time, and for as long as this many should take."""
 LINKS: tuple[ProgramLink, ...] = "linked", "silent", "ended"
 """From the best to the worst."""
+NO_KEEPER = Waiting("keeper")
 
 
 class ProgramJob(NamedTuple):
@@ -34,6 +36,8 @@ class ProgramJob(NamedTuple):
     line: JobLine
     script: str
     progress: CallProgress
+    is_unanswered: bool = False
+    """Whether it is a detached job whose runner does not answer. Only its keeper could tell its state."""
 
     @classmethod
     def from_summary(cls, summary: JobSummary) -> ProgramJob:
@@ -44,12 +48,16 @@ class ProgramJob(NamedTuple):
         return cls(line, summary.script, summary.progress)
 
     def summarize(self) -> JobSummary:
-        line, script, progress = self
+        line, script, progress, is_unanswered = self
         kind = progress.kind or "map"
         submitter = humanize.shorten(line.coordinator)
-        return JobSummary(
-            line.job, kind, progress, cast("JobStatus", line.status.value), line.detail, script, submitter
-        )
+        status = cast("JobStatus", line.status.value)
+        summary = JobSummary(line.job, kind, progress, status, line.detail, script, submitter)
+        return summary.in_phase(NO_KEEPER) if is_unanswered else summary
+
+    def is_among(self, dismissed: Collection[str]) -> bool:
+        """Return whether it is what remains of a job that this machine has taken from a silent keeper."""
+        return self.is_unanswered and self.line.job in dismissed
 
 
 class _Program(NamedTuple):
@@ -73,8 +81,15 @@ class ProgramBoard:
         if len(self._programs) > PROGRAMS_SHOWN_MAX:
             del self._programs[next(iter(self._programs))]
 
-    def list_jobs(self, now: int, current: Iterable[ProgramStatus]) -> list[ProgramJob]:
-        """`current` is what peers say at present. The best link that any of them has to a program counts."""
+    def list_jobs(
+        self, now: int, current: Iterable[ProgramStatus], answering: Iterable[str] = ()
+    ) -> list[ProgramJob]:
+        """`current` is what peers say at present. The best link that any of them has to a program counts.
+
+        The machines of the nodes that are `answering` list the jobs that they keep, and no longer those that were
+        forgotten. So the last report of a runner that has gone from there is left out.
+        """
+        machines = set(map(find_machine, answering))
         links: dict[str, ProgramLink] = {}
         for status in current:
             links[status.submitter] = min(status.link, links.get(status.submitter, "ended"), key=LINKS.index)
@@ -82,7 +97,20 @@ class ProgramBoard:
             _describe(submitter, report.script, progress, links.get(submitter), now - reported_at)
             for submitter, (report, reported_at) in self._programs.items()
             for progress in report.jobs
+            if not (
+                _has_lost_runner(progress, links.get(submitter)) and _is_answered_for(submitter, machines)
+            )
         ]
+
+
+def _has_lost_runner(progress: CallProgress, link: ProgramLink | None) -> bool:
+    return progress.is_detached and progress.state == "running" and link in (None, "ended")
+
+
+def _is_answered_for(runner: str, machines: Collection[str]) -> bool:
+    """Outside a grid, ids name no machine, and there is only this one."""
+    machine = find_machine(runner)
+    return machine == runner or machine in machines
 
 
 def _rank(report: ProgramProgress) -> tuple[int, bool]:
@@ -95,13 +123,15 @@ def _describe(
 ) -> ProgramJob:
     status = Status.RUNNING
     detail = ""
+    is_unanswered = False
     if progress.state == "complete":
         status = Status.FAILED if progress.failed else Status.COMPLETE
     elif progress.state == "cancelled":
         status = Status.FAILED if progress.failed else Status.CANCELLED
-    elif progress.is_detached and link in (None, "ended"):
+    elif progress.is_detached and link != "linked":
         progress = replace(progress, per_s=0.0)
-        _, detail = describe_phase(Waiting("keeper"))
+        _, detail = describe_phase(NO_KEEPER)
+        is_unanswered = True
     elif link is None:
         status = Status.FAILED
         detail = "no peer reports this program any more; the outcome is unknown"
@@ -120,7 +150,9 @@ def _describe(
             progress = replace(progress, per_s=0.0)
             detail = f"no call has ended for {humanize.seconds(age_ns / SECOND)}"
     job = progress.job or f"py-{zlib.crc32(submitter.encode()):08x}-{progress.number}"
-    return ProgramJob(_make_line(job, script, progress, status, detail, submitter), script, progress)
+    return ProgramJob(
+        _make_line(job, script, progress, status, detail, submitter), script, progress, is_unanswered
+    )
 
 
 def _make_line(

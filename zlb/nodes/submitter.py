@@ -57,6 +57,7 @@ class Submitter(MonitoredNode):
     ) -> None:
         super().__init__()
         self.config = config
+        self.job_name = config.name
         self.neighbours = Links(
             me, incarnation, "", publish, endpoints, config.neighbours, rng, config.explore
         )

@@ -14,8 +14,17 @@ from msgspec.structs import replace
 from zlb.calls.packing.resources import job_depth
 from zlb.core import endpoints
 from zlb.core.config import SubmitterConfig, WorkerConfig
+from zlb.core.effects import Emit
 from zlb.core.errors import ExitCode, NobodyAnswers, ZlbError
-from zlb.core.events import UNREACHABLE, Event, JobEnded, JobProgress, NeighbourRefused, WorkerAccused
+from zlb.core.events import (
+    UNREACHABLE,
+    Event,
+    JobEnded,
+    JobPaused,
+    JobProgress,
+    NeighbourRefused,
+    WorkerAccused,
+)
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import MS
 from zlb.core.work import Oracle, Rate, is_named_task
@@ -73,7 +82,8 @@ class DirectSearch(OpenSearch):
 
         if self._reactor is None or not isinstance(node := self._reactor.node, Submitter):
             raise ValueError("the job is not running on peers")
-        self._reactor.call(lambda now: node.on_pause(now, is_paused))
+        paused = Emit(JobPaused(self.request.job.id, is_paused))
+        self._reactor.call(lambda now: [*node.on_pause(now, is_paused), paused])
 
     def set_congested(self, is_congested: bool) -> None:
         """Make the running job wait for the reader of its hits, or let it go on. Any thread may call it."""
@@ -189,7 +199,7 @@ def _prepare_for_peers(
         peers,
         job,
         oracle,
-        SubmitterConfig(coordinator=coordinator, timeout_ns=request.timeout_ns),
+        SubmitterConfig(coordinator=coordinator, timeout_ns=request.timeout_ns, name=request.name or ""),
         random.SystemRandom(),  # test samples must not be guessed
         {standing.node: read_standing(standing) for standing in state.standings()},
         resumed,
@@ -277,6 +287,8 @@ def _drive_kernel_runs(
             # If there are other workers, ours may only pass slices on.
             peers = tuple(view for view in event.workers if view.tested or view.node != node.worker.me)
             event = event._replace(workers=peers or event.workers)
+        elif isinstance(event, JobEnded):
+            event = event._replace(repeated_here=runs.repeated)
         watch(event)
 
     reactor = Reactor(node, None, listen, runs, state.save)

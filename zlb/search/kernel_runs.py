@@ -28,6 +28,8 @@ class KernelRuns(RunExecutor):
 
     kernel_bytes = 0
     """The size of the kernel's pickle, if workers get one."""
+    repeated = 0
+    """How many integers were searched again to confirm the result of a browser, which still gets the credit."""
 
     @abstractmethod
     def count_slots(self) -> int:

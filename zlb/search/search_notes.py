@@ -24,7 +24,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from zlb.core.errors import ZlbError
-from zlb.core.events import Event, JobProgress, JobWaits
+from zlb.core.events import Event, JobPaused, JobProgress, JobWaits
 from zlb.core.formats import SEARCH_NOTE
 from zlb.core.limits import JOB_RECORDS_MAX, SECOND
 from zlb.drivers.system.durable_files import move_into_place, replace_file
@@ -58,6 +58,9 @@ class SearchNote(Struct, frozen=True):
     """The id of the trackers' cluster. Older notes lack it."""
     waits: str = ""
     """Why a search without a tracker makes no progress."""
+    status: str = "running"
+    elapsed_ns: int = 0
+    """Of a search without a tracker. Only `zlb web` keeps a note of one that has ended, which then has a duration."""
 
     @classmethod
     def describe(cls, request: SearchRequest) -> SearchNote:
@@ -103,22 +106,31 @@ class SearchNotes:
             if isinstance(event, JobWaits):
                 note = replace(note, waits=event.why)
                 self.write(note)
+            if isinstance(event, JobPaused):
+                note = replace(note, status="paused" if event.is_paused else "running")
+                self.write(note)
             if isinstance(event, JobProgress) and time.monotonic_ns() - written_at >= REWRITE_NS:
                 written_at = time.monotonic_ns()
                 note = replace(note, done=event.done, hits=event.hits)
                 self.write(note)
             on_event(event)
 
+        with self.hold(note) as is_listed:
+            yield listen if is_listed else on_event
+
+    @contextmanager
+    def hold(self, note: SearchNote) -> Iterator[bool]:
+        """Keep the note of a search without a tracker during the block. Yield whether that is possible."""
         claimed = None
         with suppress(OSError):
             self._make()
             claimed = claim_file(self._path / f"{note.job}.lock")
         if claimed is None:
-            yield on_event
+            yield False
             return
         try:
             self.write(note)
-            yield listen
+            yield True
         finally:
             claimed.close()
             self.remove(note.job)

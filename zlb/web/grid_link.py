@@ -116,7 +116,7 @@ class GridLink:
         for search in self.hosted.values():
             search.steer(Status.CANCELLED)
         for search in self.hosted.values():
-            search.thread.join()
+            search.close()
         self._replace_trackers(())
         self._tracker_thread.shutdown()
         self._thread.join()
@@ -180,7 +180,7 @@ class GridLink:
         if len(self.hosted) - len(ended) >= WEB_SEARCHES_MAX:
             raise ZlbError(f"{WEB_SEARCHES_MAX} searches are open: cancel one first", ExitCode.FAILED)
         for job in ended[:-ENDED_SHOWN]:
-            del self.hosted[job]
+            self.hosted.pop(job).close()
         search = open_search(request)
         assert isinstance(search, DirectSearch)
         self.hosted[request.job.id] = HostedSearch(search)
@@ -190,10 +190,8 @@ class GridLink:
         self.call(lambda now: self.node.on_offer(now, job, is_offered))
 
     async def steer(self, job: str, status: Status) -> None:
-        if job not in self.hosted and status is Status.CANCELLED:
-            await self._ask(lambda trackers: trackers.cancel(job))
-        elif job not in self.hosted:
-            await self._ask(lambda trackers: trackers.tell(Steer(job, status), once=True))
+        if job not in self.hosted:
+            await self._ask(partial(_steer, job, status))
         elif self.hosted[job].line.status in OPEN:
             self.hosted[job].steer(status)
         else:
@@ -254,6 +252,20 @@ class GridLink:
             return known
         submitted = trackers.ask(DescribeJob(job))
         return read_goal(submitted.kernel, submitted.params)
+
+
+def _steer(job: str, status: Status, trackers: Trackers) -> None:
+    try:
+        if status is Status.CANCELLED:
+            trackers.cancel(job)
+        else:
+            trackers.tell(Steer(job, status), once=True)
+    except ZlbError as error:
+        if error.exit_code is not ExitCode.UNREACHABLE:
+            raise
+        raise ZlbError(
+            f"{error}. The order may still take effect when they answer again", error.exit_code
+        ) from None
 
 
 def _mark_read(line: JobLine, trackers: Trackers) -> None:

@@ -29,9 +29,11 @@ ENDED_SHOWN = 3
 FINDING_S = 5.0
 """How long a new server takes to hear of all jobs."""
 NOT_KEPT_HERE = "its kernel is on another machine"
+UNCHECKED = "their results could not be checked"
 REMEDIES = {
+    UNCHECKED: "it is checked by quorum, or not at all",
     NOT_KEPT_HERE: "offer it on its keeper, which zlb status names. In a closed grid, only the owner's machine may: "
-    "to move it there, start its peer, cancel the search, and run zlb retry with --algo"
+    "to move it there, start its peer, cancel the search, and run zlb retry with --algo",
 }
 
 log = logging.getLogger("zlb")
@@ -40,16 +42,16 @@ log = logging.getLogger("zlb")
 class GridOffers:
     """The offers of one `zlb web`. `named` are those of `--offer`, and `hashes` lends all hash searches.
 
-    Use it from the event loop.
+    It keeps `listed` current, for the next server at this address. Use it from the event loop.
     """
 
-    def __init__(self, grid: GridLink, hashes: Lender, named: Collection[str]) -> None:
+    def __init__(self, grid: GridLink, hashes: Lender, named: Collection[str], listed: set[str]) -> None:
         self._grid = grid
         self._hashes = hashes
         self._named = [job for job in named if job != MINING]
         self._relays: dict[str, Relay] = {}
         """For the open searches that this machine keeps, and that were submitted with `--lend`."""
-        self._listed: set[str] = set()
+        self._listed = listed
         """The jobs of the last offer. One that was offered by default stays when its coordinator is gone."""
         self._warned: set[str] = set()
         self._began_at = time.monotonic()
@@ -70,13 +72,14 @@ class GridOffers:
         works = {
             job: self._describe(row, obstacles[job])
             for job, row in searches.items()
-            if choices.get(job, row["offered"] or job in self._listed)
+            if choices.get(job, row["offered"] or (job in self._listed and self._grid.node.offers_by_default))
         }
         self._warn_of_named(works)
         ended = [job for job, work in works.items() if work.job.state is State.ENDED]
         for job in ended[:-ENDED_SHOWN]:
             del works[job]
-        self._listed = set(works)
+        self._listed -= set(self._listed if self._has_heard_all() else searches)
+        self._listed.update(works)
         is_mining = choices.get(MINING, False)
         if is_mining:
             state = State.RUNNING if snapshot.mining else State.WAITING
@@ -111,7 +114,7 @@ class GridOffers:
         if row["kernel"] not in HASHES:
             return "they run only built-in hashes and detached kernel files"
         if job in seen.jobs and job not in seen.offered:
-            return "it is checked by quorum, or not at all"
+            return UNCHECKED
         return ""
 
     def _open_relay(self, job: str, folder_id: str) -> str:
@@ -137,15 +140,21 @@ class GridOffers:
         self._relays[job] = Relay(folder)
         return ""
 
+    def _has_heard_all(self) -> bool:
+        return time.monotonic() - self._began_at > FINDING_S and not self._grid.tracked.error
+
     def _warn_of_named(self, works: dict[str, OfferedWork]) -> None:
         """Tell the owner once if a job of `--offer` gives browsers nothing to do at the start."""
-        has_heard_all = time.monotonic() - self._began_at > FINDING_S and not self._grid.tracked.error
+        has_heard_all = self._has_heard_all()
         for job in list(self._named):
             work = works.get(job)
-            if work is None and not has_heard_all:
+            is_withdrawn = self._grid.node.offers.get(job) is False
+            if work is None and not (has_heard_all or is_withdrawn):
                 continue
             self._named.remove(job)
-            if work is None:
+            if is_withdrawn:
+                self._warn(job, "it was withdrawn on the dashboard, so only that can offer it again")
+            elif work is None:
                 self._warn(job, "the grid has no such search; zlb jobs lists them")
             elif work.job.state is State.ENDED:
                 self._warn(job, "it has ended")

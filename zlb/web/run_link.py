@@ -38,6 +38,8 @@ class RunLink:
         self.summaries: list[JobSummary] = []
         """The answer of the last `poll`. Those of this machine's own jobs name their items."""
         self.uncollected: frozenset[str] = frozenset()
+        self.dismissed: frozenset[str] = frozenset()
+        """See `JobFinder.list_dismissed`."""
         self._target = target
         self._folders = target.state_dir / JOBS
         self._catalog = Catalog(target.state_dir, target.trackers, target.peers)
@@ -70,6 +72,7 @@ class RunLink:
             listing = await in_daemon_thread(lambda: self._catalog.list_runs(with_reported=False))
             self.summaries = [entry.summary for entry in listing.entries if entry.summary]
             self.summaries += listing.holders
+            self.dismissed = self._catalog.finder.list_dismissed()
             self.uncollected = frozenset(entry.job for entry in listing.entries if entry.is_uncollected)
         except OSError as error:
             log.warning("cannot list maps and commands: %s", error)

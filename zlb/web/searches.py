@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from contextlib import ExitStack
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
@@ -21,6 +22,7 @@ from zlb.protocols.tracker.queries import JobLine
 from zlb.search.direct_search import DirectSearch
 from zlb.search.hit_limit import estimate_hits
 from zlb.search.request import DEFAULT_KERNEL, DEFAULT_MATCH, SearchRequest
+from zlb.search.search_notes import SearchNote, SearchNotes
 from zlb.web.job_goal import read_goal
 
 
@@ -58,7 +60,7 @@ class SearchForm(Struct, forbid_unknown_fields=True):
         request = SearchRequest.create(target, self.kernel, params, (span,), StopRule(self.stop))
         if estimate_hits(request) > HITS_PER_JOB_MAX:  # a warning would reach only the server's log
             raise ValueError(f"this search would have over {HITS_PER_JOB_MAX:,} hits: use zlb submit")
-        return request._replace(name=self.name).with_options(is_detached=True)
+        return request._replace(name=self.name.strip()).with_options(is_detached=True)
 
 
 class HostedSearch:
@@ -87,6 +89,8 @@ class HostedSearch:
             submitted_wall_ns=request.options.submitted_wall_ns,
             still_ns=0,  # unlike a search at the trackers, it never waits for a coordinator
         )
+        self._ending = ExitStack()
+        """Holds the note by which `zlb status` finds the search after its end."""
         self.thread = threading.Thread(target=self._run, name=request.job.id, daemon=True)
         self.thread.start()
 
@@ -102,18 +106,35 @@ class HostedSearch:
             self._search.pause(status is Status.PAUSED)
             self._is_paused = status is Status.PAUSED
 
+    def close(self) -> None:
+        """Wait for its end, and forget it."""
+        self.thread.join()
+        self._ending.close()
+
     def _run(self) -> None:
         try:
             with self._search:
                 ended = self._search.run(self._on_event, self._stop)
         except Exception as error:
-            self._line = replace(self._line, status=Status.FAILED, detail=str(error))
+            self._end(replace(self._line, status=Status.FAILED, detail=str(error)))
             if not isinstance(error, ZlbError):
                 raise
         else:
             names = "detail", "coordinator", "done", "hits", "tested", "recomputed", "elapsed_ns"
             final = {name: getattr(ended, name) for name in names}
-            self._line = replace(self._line, status=Status(ended.status), **final)
+            self._end(replace(self._line, status=Status(ended.status), **final))
+
+    def _end(self, line: JobLine) -> None:
+        request = self._search.request
+        facts = {
+            "status": line.status.value,
+            "done": line.done,
+            "hits": line.hits,
+            "elapsed_ns": line.elapsed_ns,
+        }
+        note = replace(SearchNote.describe(request), submitted_wall_ns=line.submitted_wall_ns, **facts)
+        self._ending.enter_context(SearchNotes(request.target.state_dir).hold(note))
+        self._line = line
 
     def _on_event(self, event: Event) -> None:
         match event:

@@ -65,6 +65,6 @@ def _make_app(target: GridTarget, options: WebOptions, site: Site) -> WebApp:
     grid = GridLink(target, FIRST_RATES if options.lend_s else {})
     grid.node.possible_trackers = options.possible_trackers
     grid.node.offers_by_default = not (is_closed or options.offers)
-    grid.node.offers = (record.choices if record else {}) | dict.fromkeys(options.offers, True)
+    grid.node.offers = dict.fromkeys(options.offers, True) | (record.choices if record else {})
     owner = options.owner or (membership.record.name if membership else socket.gethostname())
     return WebApp(grid, site, owner, record, options.offers)

@@ -173,6 +173,8 @@ class SnapshotBuilder:
         self._events: deque[Row] = deque(maxlen=EVENTS_MAX)
         self._recorded: set[str] = set()
         """The maps and runs that have had a record, for as long as peers report them."""
+        self._tracked: set[str] = set()
+        """The searches that the trackers had when they last answered."""
         self._sample_at = 0
         self._began = format_time(time.time_ns())
         """Such times compare correctly as text."""
@@ -385,6 +387,7 @@ class SnapshotBuilder:
         runs: Sequence[JobSummary],
     ) -> Iterable[KnownSearch]:
         """Its owner knows a search better than its coordinator's last report does."""
+        self._hide_forgotten(tracked)
         known: dict[str, KnownSearch] = {}
         for job, picture in self._pictures.items():
             if picture.is_listed:
@@ -410,6 +413,15 @@ class SnapshotBuilder:
             goal = tracked.goals.get(line.job, JobGoal())
             known[line.job] = KnownSearch(line, state, last_hits, goal, "trackers")
         return known.values()
+
+    def _hide_forgotten(self, tracked: TrackerPoll) -> None:
+        """A search that the trackers have dropped is gone, although its coordinators have reported it."""
+        if tracked.state is None or tracked.error:
+            return
+        kept = {line.job for line in tracked.jobs}
+        for job in (self._tracked - kept) & self._pictures.keys():
+            self._pictures[job].is_listed = False
+        self._tracked = kept
 
     def _describe_run(self, summary: JobSummary, report: ProgramJob | None, is_managed: bool) -> Row:
         """All viewers get this, so it names no item. The last traceback is the one that its program reports."""

@@ -167,3 +167,5 @@ class JobStatus(Message, frozen=True):
     """See `protocols.search.coordinator.range_map`."""
     params: Annotated[bytes, Meta(max_length=limits.STATUS_PARAMS_BYTES_MAX)] = b""
     """The kernel's parameters; empty if they are longer."""
+    name: Text = ""
+    """Of a search without a tracker."""

@@ -260,7 +260,7 @@ def describe_note(note: SearchNote) -> CatalogEntry:
         job=note.job,
         name=note.name,
         kernel=note.kernel,
-        status=Status.RUNNING,
+        status=Status(note.status),
         detail=detail,
         priority=PRIORITY_DEFAULT,
         coordinator="",
@@ -270,7 +270,7 @@ def describe_note(note: SearchNote) -> CatalogEntry:
         hits=note.hits,
         tested=note.done,
         recomputed=0,
-        elapsed_ns=max(0, time.time_ns() - note.submitted_wall_ns),
+        elapsed_ns=note.elapsed_ns or max(0, time.time_ns() - note.submitted_wall_ns),
         submitted_wall_ns=note.submitted_wall_ns,
         still_ns=0,  # only its own process can tell, in `waits`
     )

@@ -25,6 +25,10 @@ let outage = "";
 let phase = "stopped";
 /** Why the last session has ended, until the next one begins. */
 let farewell = { reason: "", isFault: false };
+/** Whether the server has ended the last session with that reason, which explains a following outage best. */
+let isAnnounced = false;
+/** Whether to start again if a later server offers the same search. */
+let mayRepeat = false;
 /** Ends the session, or the wait for the next one. */
 let release = () => {};
 /** What the page announced when the visitor pressed Start. Reconnecting does not change that. */
@@ -39,9 +43,14 @@ const hasSession = () => phase === "waiting" || phase === "computing";
 /** @param {import("./offer.js").Offer} latest */
 function onOffer(latest) {
   if (!offer) listCores(Math.min(navigator.hardwareConcurrency || 1, latest.cores_max));
+  const isRepeated = mayRepeat && outage !== "" && findState(latest) !== "ended";
   offer = latest;
   outage = "";
   if (!hasSession()) showCredit(latest.integers);
+  if (isRepeated) {
+    farewell = { reason: "", isFault: false };
+    start();
+  }
   draw();
 }
 
@@ -52,6 +61,7 @@ function onOffer(latest) {
 function onOutage(error) {
   const isLinkDead = error instanceof Refusal && error.status === 403;
   outage = isLinkDead ? explain(error) : `${explain(error)} This page keeps trying.`;
+  find("#credit-note").hidden = !isLinkDead;
   if (isLinkDead && phase !== "stopped" && !hasSession()) stop();
   else draw();
 }
@@ -67,8 +77,9 @@ function listCores(cores) {
 
 function start() {
   release();
+  mayRepeat = false;
   const cores = Number(findInput("#cores").value);
-  const { socket, close } = connect("lend/socket", onMessage, reconnect);
+  const { socket, close } = connect("lend/socket", onMessage, onLost);
   /** @type {Pool | undefined} */
   let pool;
   socket.onopen = () => {
@@ -83,6 +94,12 @@ function start() {
   if (phase !== "reconnecting") phase = "connecting";
   draw();
 
+  /** @param {string} reason */
+  function onLost(reason) {
+    isAnnounced &&= outage !== "";
+    reconnect(isAnnounced ? farewell.reason : reason);
+  }
+
   /** @type {(result: {busy_ms: number}, hashes: number) => void} */
   function onResult(result, hashes) {
     socket.send(JSON.stringify(result));
@@ -91,6 +108,8 @@ function start() {
 
   /** @param {any} message see browsers/sessions.py */
   function onMessage(message) {
+    isAnnounced = message.type === "end" && message.reason !== "";
+    mayRepeat = Boolean(message.may_repeat);
     if (message.type === "run") pool?.add(message);
     else if (message.type === "cancel") pool?.waiting.delete(message.run);
     else if (message.type === "end" && !message.retry) stop(message.reason, !message.is_over);
@@ -150,6 +169,8 @@ function describePhase(offer) {
   if (phase === "connecting") return "Connecting";
   if (phase === "reconnecting") return "Reconnecting";
   if (phase === "computing") return `Computing as ${offer.name}`;
+  const isBlocked = offer.jobs.length > 0 && offer.jobs.every((job) => job.obstacle);
+  if (isBlocked) return "This tab cannot help at the moment. It continues if other work is offered.";
   const state = findState(offer) ?? "";
   const awaitsNext = state === "ended" && offer.takes_more;
   return (!awaitsNext && IDLE_STATUS[state]) || `Waiting for work as ${offer.name}`;

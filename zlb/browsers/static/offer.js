@@ -97,5 +97,6 @@ export function drawOffer(offer, isCurrent) {
   if (isCurrent && offer.takes_more && findState(offer) === "ended") sentences.push("More searches may follow.");
   show(find("#jobs"), sentences.join("\n"));
   const blocked = offer.jobs.filter((job) => job.obstacle);
-  show(find("#obstacle"), blocked.map((job) => `Browsers cannot help with ${job.name}: ${job.obstacle}.`).join(" "));
+  const obstacles = blocked.map((job) => `Browsers cannot help with ${job.name}: ${job.obstacle}.`);
+  show(find("#obstacle"), obstacles.join("\n"));
 }

@@ -1,5 +1,8 @@
 // DOM helpers. Data enters the page only as text, and elements are updated in place to keep focus and selection.
 
+/** What a program prints to colour its output, or to move the cursor. */
+// biome-ignore lint/suspicious/noControlCharactersInRegex: they begin with ESC
+const TERMINAL_CODES = /\x1b\[[0-?]*[ -/]*[@-~]/g;
 const SVG = "http://www.w3.org/2000/svg";
 const PALETTE = "#4f80d9 #37a794 #dfa23f #9678d3 #dc7468 #5db4dc #8fb04e #d279ad #b08660 #6c7fa3".split(" ");
 const WINDOW_ROWS = 30;
@@ -25,7 +28,8 @@ export const findInput = (selector) => /** @type {HTMLInputElement} */ (find(sel
  * @param {string} text
  */
 export function show(element, text, className = element.className) {
-  if (element.textContent !== text) element.textContent = text;
+  const plain = String(text ?? "").replace(TERMINAL_CODES, "");
+  if (element.textContent !== plain) element.textContent = plain;
   if (element.className !== className) element.className = className;
 }
 

@@ -19,7 +19,7 @@ def print_link(url: str, expires_at: float, has_qr_code: bool = True, err: bool 
     if has_qr_code:
         _print_qr_code(url, err)
     expiry = time.strftime("%Y-%m-%d %H:%M", time.localtime(expires_at))
-    click.echo(f"The link lasts until {expiry}; see --expires.", err=err)
+    click.echo(f"The link works while this command runs, and expires at {expiry}; see --expires.", err=err)
     host = urlsplit(url).hostname or ""
     if is_loopback(host):
         click.echo("Only this machine can open that link: see --listen.", err=err)

@@ -64,7 +64,10 @@ def _describe_search(entry: CatalogEntry, request: SearchRequest | None) -> Iter
     yield "done", f"{humanize.share(line.done, line.size)}: {line.done} of {line.size} integers, {hits}"
     if request is None:
         return
-    yield "tested", f"{line.tested} integers, about {line.recomputed} of them twice"
+    tested = f"{line.tested} integers, about {line.recomputed} of them twice"
+    if request.options.lends and request.options.confirms_volunteers:
+        tested += ", and all that browsers did a second time"
+    yield "tested", tested
     if entry.kind is Kind.HELD_SEARCH:
         yield "keeper", humanize.text(request.options.keeper) or "unknown"
     elif entry.is_open and line.coordinator:

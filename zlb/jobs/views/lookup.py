@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
@@ -103,7 +103,7 @@ class JobFinder:
         replies = self._ask_all("")
         found: dict[str, ListedRun] = {}
         if with_reported:
-            for program in _list_programs(replies):
+            for program in self._list_programs(replies):
                 is_own = self.peers is not None and find_machine(program.submitter) == self.peers.machine
                 found[program.summary.job] = ListedRun(program.summary, is_own=is_own)
         kept = {summary.job: summary for summary, _ in _list_kept(replies)}
@@ -166,10 +166,10 @@ class JobFinder:
         for summary, node in reversed(_list_kept(replies)):
             if summary.job == job:
                 return PeerRunView(self, job, node)
-        for program in _list_programs(replies):
+        for program in self._list_programs(replies):
             if program.summary.job == job:
                 return ProgramRunView(self, job, program.peer)
-        where = "on this machine or its peers" if replies else "on this machine, and no peer answers"
+        where = "on this machine or its peers" if self.has_answers else "on this machine, and no peer answers"
         raise ZlbError(f"{job}: {NO_SUCH_JOB} {where}", ExitCode.FAILED)
 
     def open_kept(self, folder: JobFolder) -> KeptRunView:
@@ -181,9 +181,20 @@ class JobFinder:
     def pass_on_dismissals(self) -> None:
         self._ask_all("")
 
+    def list_dismissed(self) -> frozenset[str]:
+        """Return the jobs that this machine has forgotten or moved, and whose former keeper does not know that yet."""
+        return frozenset(folder.job for folder, _ in list_dismissals(self._state_dir))
+
+    def _list_programs(self, replies: dict[NodeId, JobReply]) -> list[_Reported]:
+        own = [self.peers.me] if self.peers else []
+        return _list_programs(replies, own, self.list_dismissed())
+
     def _ask_all(self, job: str) -> dict[NodeId, JobReply]:
-        replies = self.peers.ask_each(self.peers.discover(), ListRuns(job)) if self.peers else {}
-        self.has_answers = bool(replies)
+        if self.peers is None:
+            return {}
+        asked = self.peers.discover()
+        replies = self.peers.ask_each(asked, ListRuns(job))
+        self.has_answers = bool(replies) if asked else self.peers.has_links()  # outside a grid, none is asked
         for folder, machine in list_dismissals(self._state_dir):
             for node in [node for node in replies if find_machine(node) == machine]:
                 self._dismiss(folder, node)
@@ -226,7 +237,9 @@ class _Reported(NamedTuple):
     """A peer that has the report. It is linked with the program, if any is."""
 
 
-def _list_programs(replies: dict[NodeId, JobReply]) -> list[_Reported]:
+def _list_programs(
+    replies: dict[NodeId, JobReply], own: Sequence[NodeId] = (), dismissed: Collection[str] = ()
+) -> list[_Reported]:
     board = ProgramBoard()
     now = time.monotonic_ns()
     statuses = [(status, node) for node, reply in replies.items() for status in reply.programs]
@@ -234,7 +247,8 @@ def _list_programs(replies: dict[NodeId, JobReply]) -> list[_Reported]:
     for status, _ in statuses:
         board.add(now, status)
     peer_of = {status.submitter: node for status, node in statuses}
-    jobs = board.list_jobs(now, (status for status, _ in statuses))
+    jobs = board.list_jobs(now, (status for status, _ in statuses), [*own, *replies])
+    jobs = [job for job in jobs if not job.is_among(dismissed)]
     # Only its keeper answers for a detached job that has ended. Reports outlast `zlb forget`.
     jobs = [job for job in jobs if job.progress.state == "running" or not job.progress.is_detached]
     return [_Reported(job.summarize(), job.line.coordinator, peer_of[job.line.coordinator]) for job in jobs]

@@ -1,6 +1,6 @@
 // The page of one map or `zlb run`, at ?job=ID: its card, its failures by cause, and one page of its items.
 
-import { explain, request } from "./connection.js";
+import { explain, Refusal, request } from "./connection.js";
 import * as format from "./format.js";
 import { addCard, drawJob, drawTab, isOpen } from "./jobs.js";
 import { CARET_LINES } from "./programs.js";
@@ -45,7 +45,7 @@ export async function drawJobPage(canChange) {
     drawCard(await request(PATH), canChange);
     show(find("#job-problem"), "");
   } catch (error) {
-    show(find("#job-problem"), explain(error));
+    show(find("#job-problem"), error instanceof Refusal ? explain(error) : ""); // the page reports a lost server
   }
   isRefreshing = false;
 }
@@ -84,6 +84,9 @@ function chooseKind(latest) {
   else if (!job && isRunning && !Number(latest.done)) kind.value = "running";
   else if (job && isOpen(job) && !isOpen(latest) && kind.value === "running") {
     kind.value = "all";
+  } else if (job?.status !== "complete" && latest.status === "complete" && kind.value === "failed") {
+    kind.value = "all"; // a retry has left no failure
+    starts = [0];
   }
 }
 

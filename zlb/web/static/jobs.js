@@ -157,6 +157,9 @@ export function drawJob(card, job, canChange) {
     { title: job.task ? "Call" : "Hit", value: (hit) => (hit.text ? `${hit.text} (${hit.n})` : hit.n), style: "mono" },
     { title: job.task ? "Result" : "Digest", value: (hit) => hit.result ?? hit.digest, style: "mono muted clip" },
   ]);
+  const isCut = job.last_hits.length > 0 && Number(job.hits) > job.last_hits.length;
+  find(".hits-note", card).hidden = !isCut;
+  show(find(".hits-note", card), `These are the latest ${job.last_hits.length} of ${format.exact(Number(job.hits))}.`);
   const owner = job.epoch ? "a tracker that is not connected" : "its submitter";
   const kernel = job.goal ? "" : job.kernel;
   const about = [

@@ -14,7 +14,7 @@ from zlb.wire.messages import WireHit
 from zlb.wire.status_messages import JobStatus, WorkerStatus
 
 
-def describe_job(coordinator: Coordinator, now: int) -> JobStatus:
+def describe_job(coordinator: Coordinator, now: int, name: str = "") -> JobStatus:
     """`now` is ignored once the job has ended."""
     ledger = coordinator.ledger
     ended = coordinator.ended
@@ -54,6 +54,7 @@ def describe_job(coordinator: Coordinator, now: int) -> JobStatus:
         cell_size=ledger.range_map.cell_size,
         cells=cells,
         params=coordinator.job.params if len(coordinator.job.params) <= STATUS_PARAMS_BYTES_MAX else b"",
+        name=name[:TEXT_BYTES_MAX],
     )
 
 
