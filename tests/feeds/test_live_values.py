@@ -346,3 +346,11 @@ feeds[0].close()
 feeds[-1].publish(1)
 """)
     assert said == ["256", "32"]
+
+
+def test_a_handle_without_volunteers_does_not_publish_through_one_with_them(tmp_path):
+    grid, listen = zlb.Grid(state_dir=tmp_path), "tcp://127.0.0.1:*"
+    with grid.feed("t", listen=listen, volunteers=True) as public:
+        public.publish(1)
+        with pytest.raises(ZlbError, match="by this process"):
+            grid.feed("t", listen=listen).publish(2)

@@ -129,3 +129,8 @@ def test_the_keys_of_another_state_directory_are_withheld_and_keep_their_names(s
 def test_another_programs_key_file_is_served(shared, home):
     own_key(home / "tls")
     assert read(shared, "tls/key.pem") == (home / "tls/key.pem").read_bytes()
+
+
+def test_a_key_is_known_in_any_case_of_its_name():
+    """On macOS, that spelling opens the same file."""
+    assert KeyFilter().is_key_name(b"Curve.KEY", -1)

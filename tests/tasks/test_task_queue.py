@@ -118,3 +118,11 @@ def test_cancelling_one_call_of_a_shared_job_warns(site, state_dir, monkeypatch,
         assert futures[-1].cancel()
         wait_until(lambda: "may still run" in caplog.text)
         (site / "gate").touch()
+
+
+def test_a_burst_of_long_lists_and_small_tuples_keeps_types_and_fits_its_jobs(site):
+    """Among tuples, each of these numbers would take twice the room."""
+    arguments = [(1, 2) if n % 2 else [200] * 2_500 for n in range(60)]
+    with zlb.Grid(1) as grid:
+        futures = [grid.submit("echo", argument) for argument in arguments]
+        assert [future.result(DEADLINE_S) for future in futures] == [[argument] for argument in arguments]

@@ -184,3 +184,12 @@ def test_a_name_is_served_again_once_it_has_one_origin():
 def test_requests_with_different_feed_versions_share_no_batch():
     sent = SentRequest(1, "predict", b"\x92\x91\x01\x80", 0, 0, True, ())
     assert find_kind(sent, 8) != find_kind(replace(sent, feeds=b"later"), 8)
+
+
+def test_a_namesake_that_has_left_while_no_request_waited_is_forgotten():
+    client = Namesakes(a="spam.predict", b="mood.predict")
+    client.submit("")
+    for seconds in 3, 4:  # the requests are refused, and then their lane is put aside
+        client.core.on_tick(seconds * SECOND)
+    client.core.on_lost(4 * SECOND, "b", "left")
+    assert client.submit("") == {"a"}
