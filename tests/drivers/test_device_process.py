@@ -220,7 +220,7 @@ def test_the_loader_is_told_of_nvidias_library_unless_a_file_names_it(pocl, file
     )
 
 
-@pytest.mark.parametrize(("word", "why"), [("all", "found a GPU"), ("opencl:1", "no device opencl:1")])
+@pytest.mark.parametrize(("word", "why"), [("all", "no usable GPU"), ("opencl:1", "no device opencl:1")])
 def test_a_missing_device_is_named_with_those_that_exist(monkeypatch, word, why):
     monkeypatch.setattr(choice, "list_devices", lambda: (CPU,))
     with pytest.raises(ZlbError, match=f"{why}; opencl:0 is Slow"):

@@ -7,7 +7,10 @@ from zlb.core.work import StopRule
 from zlb.kernels.function_kernel import FunctionKernel
 from zlb.search.request import SearchRequest
 
-REMEDY = "For more cores and machines, make each result depend only on its own integer"
+REMEDY = (
+    "For more cores and machines, make each result depend only on its own integer: "
+    "fill tables before the search, or use functools.cache"
+)
 
 
 def explain_order(kernel: object, rule: StopRule = StopRule.ALL) -> str:

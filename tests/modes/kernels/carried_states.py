@@ -12,6 +12,8 @@ HEAD += "import random, struct, types\nimport numpy as np\nimport zlb\n"
 BOX = "class Box:\n    def __init__(self):\n        self.x, self.rows = 0, [[1]]\n"
 TALLY = "class Tally:\n    def __init__(self):\n        self.total = 0\n"
 TALLY += "    def add(self, n):\n        self.total += n\n        return self.total\n"
+COUNTED = "class state:\n    made = 0\n"
+CACHED = "@functools.cache\ndef state():\n    return "
 SEEN = "r = n * n % 97\nis_new = r not in state\n"
 CARRIED = {
     "count": ("state = 0", "global state\nif n % 3 == 0:\n    state += 1\n    return state == 80"),
@@ -209,8 +211,54 @@ CARRIED = {
         "state = 0\nexec('def step():\\n    global state\\n    state += 1\\n    return state')",
         "return step() % 9 == 0",
     ),
+    "class counter": (COUNTED, "state.made += 1\nreturn state.made % 9 == 0"),
+    "class method": (
+        f"{COUNTED}    @classmethod\n    def draw(cls):\n        cls.made += 1\n        return cls.made",
+        "return state.draw() % 9 == 0",
+    ),
+    "type of self": (
+        f"{COUNTED}    def __init__(self):\n        type(self).made += 1\n        self.id = type(self).made",
+        "return state().id % 9 == 0",
+    ),
+    "class of self": (
+        f"{COUNTED}    def __init__(self):\n        self.__class__.made += 1",
+        "return state().made % 9 == 0",
+    ),
+    "cached dict": (f"{CACHED}{{'k': 0}}", "own = state()\nown['k'] += 1\nreturn own['k'] % 9 == 0"),
+    "cached list": (f"{CACHED}[]", "own = state()\nown += [n]\nreturn len(own) % 9 == 0"),
+    "cached row": (f"{CACHED}[[], []]", "state()[1].append(n)\nreturn len(state()[1]) % 9 == 0"),
+    "cached object": (f"{TALLY}{CACHED}Tally()", "return state().add(1) % 9 == 0"),
+    "cached Counter": (f"{CACHED}collections.Counter()", "state()[n % 7] += 1\nreturn state()[n % 7] == 5"),
+    "ids by length": ("state = collections.defaultdict(lambda: len(state))", "return state[n] % 9 == 0"),
+    "ids by method": (
+        "state = collections.defaultdict()\nstate.default_factory = state.__len__",
+        "return state[n] % 9 == 0",
+    ),
+    "ids by count": (
+        "state = collections.defaultdict(itertools.count().__next__)",
+        "return state[n] % 9 == 0",
+    ),
 }
 INDEPENDENT = {
+    "class field": (COUNTED, "state.made = n\nreturn state.made % 9 == 0"),
+    "cached number": (
+        f"{CACHED}sum(range(9))",
+        "total = state()\ntotal += len(str(n)) + n\nreturn total % 7 == 0",
+    ),
+    "cached table": (
+        "@functools.cache\ndef table():\n    rows = []\n    for i in range(9):\n        rows.append(i * i)\n"
+        "    return rows",
+        "own = list(table())\nown.append(n)\nreturn (sum(own) + table()[n % 9]) % 7 == 0",
+    ),
+    "cached hash": (
+        f"{CACHED}hashlib.md5(b'a')",
+        "h = state().copy()\nh.update(b'%d' % n)\nreturn h.digest()[0] < 30",
+    ),
+    "cached setup": (
+        "TABLE = []\n@functools.cache\ndef fill():\n    TABLE.extend(range(9))",
+        "fill()\nreturn TABLE[n % 9] == 3",
+    ),
+    "constant default": ("TABLE = collections.defaultdict(lambda: 0, {3: 1})", "return TABLE[n % 9] == 1"),
     "progress with the same helper": (
         "tries = 0\nclass Block:\n    def __str__(self):\n        return str(self.x)\nblock = Block()",
         "global tries\ntries += 1\nblock.x = n\nif tries % 10**9 == 0:\n    print(block)\nreturn len(str(block)) == 2",

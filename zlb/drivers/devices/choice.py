@@ -56,7 +56,7 @@ def choose_devices(words: Collection[str]) -> HashChoice:
             raise ZlbError(f"there is no device {word}; {known}", ExitCode.FAILED)
     wants_gpus = "gpu" in words or "all" in words
     if wants_gpus and not any(device.is_gpu for device in devices):
-        raise ZlbError(f"no driver has found a GPU; {known}", ExitCode.FAILED)
+        raise ZlbError(f"there is no usable GPU; {known}", ExitCode.FAILED)
     chosen = []
     for group in group_by_identity(devices):
         if named := [device for device in group if device.name in words]:

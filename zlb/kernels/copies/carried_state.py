@@ -13,7 +13,7 @@ Variables and places only ever gain possibilities, and the kernel is followed ag
 and recursion. Only `KernelMemory.stored` depends on the order of statements.
 
 A library is taken to read its arguments, and to change only what `MUTATORS` and their like name. The state of its own
-modules is not the kernel's, and neither is a `functools.cache`.
+modules is not the kernel's. Nor is a `functools.cache`, unless the kernel changes an object that it has got from one.
 """
 
 import ast
@@ -67,18 +67,22 @@ from zlb.kernels.copies.library_effects import (
     MUTATORS,
     PICKERS,
     RESETS,
+    find_factory,
     has_steps,
     is_container,
     is_generated,
     is_users_object,
     may_change_in_place,
     may_hold_items,
+    refers_to,
 )
 from zlb.kernels.copies.process_ties import read_names
 from zlb.kernels.functions.references import list_code
 from zlb.kernels.functions.sources import Definition, find_definition
 from zlb.kernels.functions.user_function import UserFunction
 from zlb.kernels.variable_digests import accept_any_module
+
+DISPLAYS = ast.List, ast.Set, ast.Dict, ast.ListComp, ast.SetComp, ast.DictComp
 
 
 class Frame:
@@ -320,10 +324,18 @@ class _Follower:
         former = self._evaluate(target)
         added = self._list_items(operand).depending_on(self._memory.read_whole(operand))
         for origin in list_objects(former):
-            if may_change_in_place(origin, operand):
+            if may_change_in_place(origin, operand) and not self._may_be_cached_number(origin):
                 self._write(origin, ANY_KEY, added.depending_on(former))
         own = self._call_operator(operator, former, operand)
         self._assign(target, join([former, own, self._memory.read_whole(former).depending_on(added)]))
+
+    def _may_be_cached_number(self, origin: Existing | Made) -> bool:
+        """Any result of a library counts as an object, but `+=` must not take a cached `sum(...)` for a list."""
+        return (
+            isinstance(origin, Made)
+            and self._memory.is_kept(origin)
+            and not isinstance(origin.site, DISPLAYS)
+        )
 
     def _store_attribute(self, owner: Value, name: str, value: Value, site: object) -> None:
         for origin in list_objects(owner):
@@ -509,6 +521,8 @@ class _Follower:
         holder = find_holder(owner)
         if name == "__dict__":
             return Value.of(holder)
+        if name == "__class__" and (classes := self._find_types(Value.of(owner))).origins:
+            return classes
         place = Place(holder, name)
         if isinstance(owner, Made):
             found = [self._memory.read(place) if owner.kind else self._read_library_attribute(owner, name)]
@@ -517,7 +531,7 @@ class _Follower:
         elif own := read_own_attribute(owner.value, name):
             if not (issubclass(type(owner.value), type) and self._list_classes(owner)):
                 return self._read_place(place, own, f"{owner.name}.{name}")
-            found = []
+            found = [self._memory.read(place)]
         else:
             found = [self._memory.read(place)] if holder != owner or self._list_classes(owner) else []
         for kind in self._list_classes(owner):
@@ -571,6 +585,11 @@ class _Follower:
             kinds = [owner.value if issubclass(type(owner.value), type) else type(owner.value)]
         return [base for kind in kinds for base in kind.__mro__ if self._is_own(base.__module__)]
 
+    def _find_types(self, value: Value) -> Value:
+        """Return the user's classes that `type(value)` may be."""
+        kinds = [kind for owner in list_objects(value) for kind in self._list_classes(owner)]
+        return Value.of(*(Existing.of(kind, kind.__name__) for kind in kinds)).depending_on(value)
+
     def _find_class_members(self, owner: Existing | Made, name: str) -> list[Any]:
         return [member for kind in self._list_classes(owner) for member in read_own_attribute(kind, name)]
 
@@ -580,12 +599,24 @@ class _Follower:
         found += (
             self._read_one_item(one, self._find_key(one, index, position)) for one in list_objects(owner)
         )
+        found += (self._make_default(one, index) for one in list_objects(owner) if isinstance(one, Existing))
         items = join(found).depending_on(owner, self._memory.read_whole(position))
         if not isinstance(index, ast.Slice):
             return join([items, COMPUTED]) if None in owner.origins or not items.origins else items
         arrays = (one for one in list_objects(owner) if isinstance(one, Existing) and is_array(one.value))
         views = Value.of(*(Existing.of(one.value, one.name, is_deep=True) for one in arrays))
         return join([views, self._make(index, items)])
+
+    def _make_default(self, owner: Existing, site: object) -> Value:
+        """Return what a `defaultdict` stores for a missing key, if a function makes that."""
+        factory = find_factory(owner.value)
+        if factory is None:
+            return NOTHING
+        if refers_to(factory, owner.value):  # it sees the keys that earlier integers have asked for
+            return Value(sources=frozenset([Place(owner, ANY_KEY)]))
+        return self._maybe(
+            NOTHING, partial(self._call, Value.of(Existing.of(factory, owner.name)), site, [], {})
+        )
 
     def _read_one_item(self, owner: Existing | Made, key: Hashable) -> Value:
         if isinstance(owner, Made):
@@ -735,10 +766,22 @@ class _Follower:
         if self._find_class_members(callee, "__call__"):
             return self._call_special(Value.of(callee), "__call__", call.site, call.positional)
         fields = read_fields(function) or {}
-        if (wrapped := fields.get("__wrapped__")) is not None and "cache_parameters" not in fields:
+        if (wrapped := fields.get("__wrapped__")) is not None:
+            if "cache_parameters" in fields:
+                return self._call_cached(callee, wrapped, call)
             return self._maybe(NOTHING, partial(self._call_existing, Existing.of(wrapped, ""), call))
         is_named = kind in (FunctionType, MethodType, BuiltinMethodType, type)
         return self._call_library(function.__name__ if is_named else str(fields.get("__name__", "")), call)
+
+    def _call_cached(self, cache: Existing, function: object, call: _Call) -> Value:
+        """What the function does to fill the cache is not state, but a later change to what it has returned is."""
+        memory = self._memory
+        call = call._replace(site=cache)  # calls from all places get the same objects
+        was_in_cache, memory.is_in_cache = memory.is_in_cache, True
+        result = self._maybe(NOTHING, partial(self._call_existing, Existing.of(function, ""), call))
+        memory.is_in_cache = was_in_cache
+        memory.keep(result, Place(Existing.of(cache.value, f"{cache.name}()"), ANY_KEY))
+        return result
 
     def _construct(self, kind: type, call: _Call) -> Value:
         made = Made(call.site, self._frame, kind)
@@ -764,7 +807,7 @@ class _Follower:
         caller, condition, exits = self._frame, self._condition, frame.exits
         self._frame, self._condition, frame.exits = frame, NOTHING, []
         self._pass_arguments(definition, outer is None, call)
-        visit = frame, memory.stored, self._is_last
+        visit = frame, memory.stored, self._is_last, memory.is_in_cache
         if visit not in self._followed:
             self._followed[visit] = memory.stored  # for recursion
             body = [ast.Return(definition.body)] if isinstance(definition, ast.Lambda) else definition.body
@@ -902,6 +945,8 @@ class _Follower:
         match name, call.positional:
             case "vars", [owner]:
                 return self._read_attribute(owner, "__dict__", call.site)
+            case "type", [value] if (classes := self._find_types(value)).origins:
+                return classes
             case "globals", []:
                 return Value.of(Existing.of(self._frame.function.__globals__, ""))
             case "getattr", [owner, key, *default] if type(key.key) is str:

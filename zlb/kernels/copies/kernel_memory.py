@@ -30,6 +30,10 @@ class KernelMemory:
         """The places of existing objects."""
         self._made: dict[Made, dict[Hashable, Value]] = {}
         """The contents of the kernel's own objects, by key."""
+        self.is_in_cache = False
+        """Whether the present statement runs only to fill a `functools.cache`."""
+        self._kept: dict[Made, Place] = {}
+        """The kernel's own objects that outlast an integer, each with the cache that holds it."""
 
     def grow[K](self, values: dict[K, Value], key: K, value: Value) -> None:
         joined = join([values.get(key, NOTHING), value])
@@ -39,11 +43,30 @@ class KernelMemory:
     def write(self, place: Place, value: Value, is_sure: bool = False) -> None:
         """If it `is_sure`, this replaces what the place held: with `ANY_KEY`, all that its owner held."""
         if isinstance(place.owner, Made):
+            if self.is_kept(place.owner) and not self.is_in_cache:
+                value = value.depending_on(Value(sources=frozenset([self._kept[place.owner]])))
             self.grow(self._made.setdefault(place.owner, {}), place.key, value)
+            return
+        if self.is_in_cache:
             return
         self.grow(self._written, place, value)
         if is_sure and not place.owner.is_deep:
             self.stored |= {place}
+
+    def keep(self, value: Value, cache: Place) -> None:
+        """Note that later integers get the very objects in `value`, and all that these hold."""
+        origins = list(value.origins)
+        seen = set(origins)
+        for origin in origins:  # which grows
+            if isinstance(origin, Made):
+                self.has_grown |= origin not in self._kept
+                self._kept.setdefault(origin, cache)
+                members = self.read(Place(origin, ANY_KEY)).origins - seen
+                origins += members
+                seen |= members
+
+    def is_kept(self, made: Made) -> bool:
+        return made in self._kept
 
     def is_stored(self, place: Place) -> bool:
         return place in self.stored or Place(place.owner, ANY_KEY) in self.stored

@@ -2,7 +2,9 @@
 
 import random
 import sys
+from collections import defaultdict
 from types import FunctionType, ModuleType
+from typing import cast
 
 from zlb.kernels.copies import change_watch
 from zlb.kernels.copies.abstract_values import (
@@ -13,6 +15,7 @@ from zlb.kernels.copies.abstract_values import (
     find_memory,
     is_buffer,
     list_objects,
+    read_cell,
 )
 
 MUTATORS = change_watch.MUTATORS | {
@@ -55,6 +58,23 @@ def is_users_object(value: object) -> bool:
     of_numpy = getattr(getattr(sys.modules.get("numpy.random"), "rand", None), "__self__", None)
     shared = None, random.seed.__self__, of_numpy  # type: ignore[attr-defined]
     return all(value is not one for one in shared) and not issubclass(type(value), ModuleType | type)
+
+
+def find_factory(value: object) -> object | None:
+    """Return the factory of a `defaultdict`, unless it is a built-in class, whose results are all alike."""
+    if not issubclass(type(value), defaultdict):
+        return None
+    factory = cast("defaultdict[object, object]", value).default_factory
+    return None if type(factory) is type and factory.__module__ == "builtins" else factory
+
+
+def refers_to(function: object, value: object) -> bool:
+    """Return whether a function names `value` as a global or a free variable, or is a method of it."""
+    if type(function) is not FunctionType:
+        return getattr(function, "__self__", None) is value
+    named = [function.__globals__.get(name) for name in function.__code__.co_names]
+    named += [held for cell in function.__closure__ or () for held in read_cell(cell)]
+    return any(one is value for one in named)
 
 
 def has_steps(value: object) -> bool:
