@@ -12,6 +12,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from packaging.requirements import Requirement
 
 from tests.support.offline_grid import OfflineGrid
 from zlb.cli.commands import grid_hosts
@@ -253,8 +254,11 @@ def test_the_gpu_extra_is_installed_as_long_as_the_peer_hashes_on_devices(tmp_pa
     installer = Mock(return_value=Mock(install=lambda: tmp_path))
     monkeypatch.setattr(bootstrap, "HostInstaller", installer)
     monkeypatch.setattr(subprocess, "call", lambda _: 0)
-    (pyopencl,) = build_wheel().gpu_requirements
+    pyopencl, *for_cuda = build_wheel().gpu_requirements
     assert pyopencl.startswith("pyopencl") and "extra" not in pyopencl
+    for system, processor, count in (("linux", "x86_64", 2), ("linux", "aarch64", 2), ("darwin", "arm64", 0)):
+        host = {"sys_platform": system, "platform_machine": processor}
+        assert sum(Requirement(one).marker.evaluate(host) for one in for_cuda) == count
     order = {"packages": None, "install_dir": None, "gpu_requirements": [pyopencl]}
     for words, packages in ((None, []), (["--hash-on", "all"], [pyopencl]), (None, [pyopencl]), ([], [])):
         order["uses_devices"] = grid_hosts._read_peer_options(words).uses_devices

@@ -18,7 +18,8 @@ from zlb.version import __version__
 PACKAGE = Path(__file__).parent.parent
 UNIX = 3
 """Marks an entry of a ZIP file whose attributes are a file mode."""
-_FOR_GPUS = re.compile(r"""\bextra *== *["']gpu["']""")
+_FOR_GPUS = re.compile(r"""\s*(;|and)\s*extra == ["']gpu["']$""")
+"""The rest of a marker stays, for the host to evaluate: a Mac has no packages for CUDA."""
 _LEFT_OUT = re.compile(r"/\.|/__pycache__/|~$")
 """Hidden files, bytecode, and the backups of editors."""
 
@@ -63,9 +64,7 @@ def build_wheel() -> OwnWheel:
     buffer = io.BytesIO()
     pack_wheel(buffer, (WheelEntry(*file) for file in files.items()), info)
     requirements = tuple(one for one in installed.requires or () if not re.search(r"\bextra *==", one))
-    for_gpus = tuple(
-        one.partition(";")[0].strip() for one in installed.requires or () if _FOR_GPUS.search(one)
-    )
+    for_gpus = tuple(_FOR_GPUS.sub("", one) for one in installed.requires or () if _FOR_GPUS.search(one))
     python = installed.metadata["Requires-Python"]
     return OwnWheel(f"zlb-{__version__}-py3-none-any.whl", buffer.getvalue(), python, requirements, for_gpus)
 
