@@ -67,7 +67,7 @@ def test_a_plain_search(submit: Call, grid: Any, tmp_path: Path) -> None:
     assert len(job.id) == 8
     assert (job.kernel, params(grid)) == ("sha256", {"difficulty": 20})
     assert (job.spans, job.rule, job.hits_wanted) == (((0, 2**32),), StopRule.LOWEST, 1)
-    assert (request.target, request.timeout_ns) == (GridTarget(tmp_path, 0), None)
+    assert (request.target, request.timeout_ns) == (GridTarget(tmp_path, 0, gpu_option="--hash-on all"), None)
     assert request.options.coordinator == CoordinatorConfig()
     assert grid.check(828028) == sha256(b"828028").digest()
     assert grid.check(828029) is None

@@ -219,7 +219,7 @@ def test_no_host_takes_all_bulk_buffers(grid, monkeypatch) -> None:
 
 def test_a_file_server_shows_its_certificate_before_it_announces_its_bulk_lane(grid) -> None:
     server, curve = grid.machine("otter", GridRole.OWNER, listens=True), new_curve_key()
-    credential = Credential(grid.certify("heron", GridRole.WORKER, curve))
+    credential = Credential(grid.certify("heron", GridRole.SUBMITTER, curve))
     client = grid.dial(server, curve, credential, FileRequest("c", 1, 0, Lookup(b"a"), has_bulk_lane=True))
     hear(FileRequest, server)
     assert [type(codec.decode(client.recv())) for _ in range(2)] == [Credential, FragmentAck]

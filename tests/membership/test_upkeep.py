@@ -162,7 +162,9 @@ def test_a_file_server_on_another_machine_follows_roles_and_revocations(spawn, z
     owner = start("owner", "grid", "create", *where, "--slots", "1")
     owner.wait_for("listening on")
     server, _ = join("server", GridRole.WORKER), join("mallet", GridRole.WORKER)
-    serving = start("server", "files", "serve", str(shared), "--writable", "--listen", "tcp://*:*")
+    serving = start(
+        "server", "files", "serve", str(shared), "--writable", "--volunteers", "--listen", "tcp://*:*"
+    )
     files_port = serving.wait_for(r"zlb://\S+:(\d+)/")[1]
     address = re.sub("^tcp", "zlb", with_key(f"tcp://127.0.0.1:{files_port}", server.curve.public))
     with FileClient(address, 3 * limits.SECOND, tmp_path / "mallet") as client:

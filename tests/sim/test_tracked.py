@@ -118,6 +118,9 @@ def an_acknowledgement_overtakes_hits(patch: pytest.MonkeyPatch) -> None:
 
     patch.setattr(CheckpointBuffer, "take", early)
     patch.setattr("zlb.protocols.search.coordinator.checkpoints.SPANS_PER_CHECKPOINT_MAX", 2)
+    patch.setattr(
+        "zlb.protocols.search.coordinator.checkpoints.SPANS_PER_AUTHORED", 1
+    )  # or none would ever fit
 
 
 def adverts_are_numbered_by_job(patch: pytest.MonkeyPatch) -> None:

@@ -189,7 +189,7 @@ Examples:
     type=click.IntRange(1),
     metavar="N",
     default=REQUESTS_MAX,
-    show_default=f"{REQUESTS_MAX} that await their response headers",
+    show_default=f"{REQUESTS_MAX} before their headers",
     help="Concurrent requests per backend from this gateway. Further ones get 503.",
 )
 @option(

@@ -56,7 +56,7 @@ class JobHistory:
 
     def _list_other_authors(self) -> tuple[str, ...] | None:
         """Return who may have searched the ranges whose authors are not known; None: anybody."""
-        known = {author for author, _, _ in self._authorship}
+        known = sorted({author for author, _, _ in self._authorship})
         done = count_integers(read_spans(self.resumption.done))
         rest = {node: self._count_unattributed(node) for node in (*self.credit, *known)}
         if min(rest.values(), default=0) >= 0:
