@@ -179,15 +179,21 @@ def test_only_the_reserved_one_of_two_devices_stops():
     assert [bench.out[run_id].device for run_id in bench.stopped] == ["cuda:0"] * 2
 
 
-def test_a_device_lets_go_of_a_reserved_gpu_once_its_runs_have_stopped():
-    bench = make_bench(uses_cpu=False)
+@pytest.mark.parametrize("is_own_call", [False, True])
+def test_a_device_lets_go_of_a_reserved_gpu_without_waiting_for_its_runs(is_own_call):
+    locked = []
+    bench = make_bench(uses_cpu=False, probes=probe(locked))
     bench.lease(LEASE)
-    assert bench.capacity.acquire("command", COMMAND)
-    bench.do(bench.core.on_capacity(0))
-    for run_id in (1, 2):
-        assert ReleaseDevice(GPU) not in bench.out.values()
-        bench.finish(run_id, outcome=Searched(bench.out[run_id].start, (), 0))
+    if is_own_call:
+        assert bench.capacity.acquire("command", COMMAND)
+        bench.do(bench.core.on_capacity(0))
+    else:
+        locked.append("0")
+        bench.tick(250 * MS)
     assert ReleaseDevice(GPU) in bench.out.values()
+    for run_id in (1, 2):
+        bench.finish(run_id, outcome=DeviceLost("it was ended"))
+    assert find_state(bench) == "reserved", "that is no failure"
 
 
 def test_an_idle_device_notices_the_lock_of_another_process():
