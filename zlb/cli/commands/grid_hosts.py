@@ -10,9 +10,10 @@ import click
 
 from zlb.cli.commands.peer import peer
 from zlb.cli.options import command as shared
-from zlb.cli.options import hash_on, types
+from zlb.cli.options import types
 from zlb.cli.options.command import option
 from zlb.cli.options.typed_words import read_typed
+from zlb.core.devices import CPU
 from zlb.core.ids import Endpoint
 
 if TYPE_CHECKING:
@@ -178,7 +179,7 @@ def _read_peer_options(words: list[str] | None) -> PeerWishes:
             raise click.UsageError(f"{param.opts[0]} cannot be given to the peers of added hosts")
         if not isinstance(param.type, click.Path):
             parsed[param.name] = param.type_cast_value(ctx, values if param.multiple else values[-1])
-    uses_devices = parsed.get("hash_on", hash_on.CPU) != hash_on.CPU
+    uses_devices = parsed.get("hash_on", CPU) != CPU
     return PeerWishes(tuple(words), parsed.get("advertise", ""), uses_devices=uses_devices)
 
 

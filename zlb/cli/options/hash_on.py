@@ -9,8 +9,7 @@ import click
 
 from zlb.cli.options import command as shared
 from zlb.cli.options import types
-from zlb.core.devices import CPU as CPU
-from zlb.core.devices import read_hash_on
+from zlb.core.devices import CPU, read_hash_on
 from zlb.membership.grid_target import GridTarget
 
 if TYPE_CHECKING:

@@ -200,11 +200,12 @@ class _KernelWriter:
         loop = self._write_loop(digest, test, group)
         tests += [f"word constant{at}" for at in range(len(e.constants))]
         word = TYPES[shape.function.word_bits]
+        macros = [OPENCL_MACROS]
+        if shape.target.has_multiply_pipe:
+            macros.append(MULTIPLY_FUNCTIONS)
         text = KERNEL.format(
             word=word,
-            macros=f"{OPENCL_MACROS}\n{MULTIPLY_FUNCTIONS}"
-            if shape.target.has_multiply_pipe
-            else OPENCL_MACROS,
+            macros="\n".join(macros),
             column_type=f"{word}4" if shape.looked_up else word,
             tests=", ".join(tests),
             width=shape.width,
