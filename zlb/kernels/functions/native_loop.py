@@ -45,24 +45,28 @@ class FunctionSpec:
     routines: Routines = field(default=Routines(), repr=False, compare=False)
 
     def build(self) -> str:
-        return optimise(self.text, machine_for(self.variant), self.routines.define())
+        return optimise(self.text, machine_for(self.variant), lambda _: self.routines.define())
 
 
-def optimise(text: str, machine: Any, routines: str = "", may_vectorise: bool = True) -> str:
-    """Return the module for one of LLVM's target machines, after the passes of `-O3`, and with its routines."""
+def optimise(text: str, machine: Any, define_routines: Callable[[str], str], may_vectorise: bool = True) -> str:
+    """Return the module for one of LLVM's target machines, after the passes of `-O3`, and with its routines.
+
+    `define_routines` gets the optimised module without them.
+    """
     module = _parse(text, machine)
     options = binding.create_pipeline_tuning_options(speed_level=3)
     options.loop_vectorization, options.loop_unrolling = may_vectorise, True
     builder = binding.create_pass_builder(machine, options)
     builder.getModulePassManager().run(module, builder)
-    if routines:
+    if routines := define_routines(str(module)):
         _inline_routines(module, _parse(routines, machine), binding.create_pass_builder(machine, options))
     return replace_runtime_divisions(str(module))
 
 
 def _parse(text: str, machine: Any) -> Any:
-    module = binding.parse_assembly(text)
-    module.triple, module.data_layout = machine.triple, str(machine.target_data)
+    """The layout is part of the text, because the parser takes the alignment of loads from it."""
+    module = binding.parse_assembly(f'target datalayout = "{machine.target_data}"\n{text}')
+    module.triple = machine.triple
     module.verify()
     return module
 

@@ -35,6 +35,8 @@ def make_nvidia_target(capability: int) -> Target:
         "nvidia",
         cpu=f"sm_{capability}",
         is_native=False,
+        unrolls_rounds=True,
+        runs_threads=True,
         fuses_rotations=True,
         has_multiply_pipe=capability >= VOLTA,
     )

@@ -46,5 +46,8 @@ class Target(Struct, frozen=True):
     use an instruction that this CPU has been found to have."""
     has_exact_remainder: bool = False
     """Whether LLVM's `frem` computes C's `fmod` without that library."""
+    runs_threads: bool = False
+    """Whether each of many threads tests a few consecutive integers, and cannot be interrupted. A user's kernel then
+    has a budget, aligned loads, and a cheap checksum that its native twin repeats."""
     proves_work: bool = False
     """Whether strangers run the code, so that a user's kernel also computes a checksum of its work."""

@@ -66,7 +66,8 @@ def _compile(module: Module) -> bytes:
     """LLVM's optimising back end would finish one vector before it begins the next, and Chromium keeps that order."""
     text = module.text.replace("@search(ptr %frame)", '@search(ptr %frame) "wasm-export-name"="search"')
     # Vectors of two words are slower than scalar code: browsers emulate their products and comparisons.
-    text = add_runtime(optimise(text, make_machine(BROWSER), module.routines.define(), may_vectorise=False))
+    text = optimise(text, make_machine(BROWSER), lambda _: module.routines.define(), may_vectorise=False)
+    text = add_runtime(text)
     if module.lanes > 1 and len(code := _emit(text, level=0)) <= PLAIN_BYTES_MAX:
         return code
     return _emit(text, level=3)

@@ -18,6 +18,7 @@ docs/internals/compiler.md follows one kernel through it. From the bottom up:
     plans.py         what a search asks for: widths, text, lanes
     registry.py      which function translates which built-in one
     routines.py      the rounds of hashes, as functions of their own; sha_routines.py uses the SHA instructions
+    byte_sources.py  where the bytes of texts come from
     flow.py          branches and loops, which join the variables' types
     integers.py      Python's integers; division.py divides them, and modular.py serves `pow(a, b, m)`
     floats.py        floats, and the C library's functions for them
@@ -36,7 +37,7 @@ docs/internals/compiler.md follows one kernel through it. From the bottom up:
     expressions.py   the walk over the syntax tree, with statements.py, generators.py and calls.py
     program.py       repeats that walk until no type changes
     vectors/         rewrites the result, so that each lane of a vector tests one integer
-    module.py        adds the search loop
+    module.py        adds the search loop; threads.py does that for a GPU, and budget.py bounds its loops
 """
 
 from zlb.kernels.functions.standard_modules import import_standard_modules

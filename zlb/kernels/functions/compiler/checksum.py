@@ -1,9 +1,13 @@
-"""Makes code for browsers prove its work.
+"""Makes code for browsers prove its work, and lets native code check a GPU's.
 
 An integer's *trace* is the sum of what decides its result: the operands of the comparisons behind each branch, the
 indices of the tables that it reads, and a word of each digest. A range's *checksum* is the sum of `trace ^ n`, without
 the integers that are given up. It is the same on every target, so native code can repeat a part of a browser's slice.
 It does depend on the plan.
+
+A GPU may err, but does not cheat, and each instruction counts. So its checksum is the plain sum of the traces of those
+integers whose result is 0. A digest counts only where it is compared, and what is left of the budget stands for all
+comparisons within long loops.
 
 A value that LLVM may treat as poison would differ between targets, and get an honest browser banned. So a comparison
 counts only if its result is certainly used: not in an arm of `select`, and not if it was moved before its branch.
@@ -14,6 +18,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
+from zlb.kernels.functions.compiler.budget import LEFT
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.plans import Plan
 
@@ -42,12 +47,16 @@ def add_trace(flow: Flow) -> None:
     lines = [line for block in flow.blocks for line in block.lines]
     definitions = dict(line.split(" = ", 1) for line in lines if line.startswith("%"))
     deciding = _find_deciding(lines, definitions)
+    has_long_loops = flow.budget is not None and bool(flow.budget.metered)
+    untraced = _list_untraced(flow)
     for block in flow.blocks:
         old, block.lines, flow.block = block.lines, [], block
         added: set[str] = set()
         for line in old:
+            if has_long_loops and line.startswith("ret "):
+                _add(flow, "i32", flow.emit(f"load i32, ptr {LEFT}"))
             block.lines.append(line)
-            if line in flow.speculated:
+            if line in flow.speculated or line.partition(" ")[0] in untraced:
                 continue
             for kind, operand in _list_traced(flow, line, definitions, deciding):
                 is_truth = definitions.get(operand, "").startswith("zext i1 ")
@@ -57,8 +66,9 @@ def add_trace(flow: Flow) -> None:
 
 
 def write_sum(plan: Plan, lanes: int) -> Sum:
-    if not plan.target.proves_work:
+    if not plan.has_checksum:
         return Sum()
+    is_plain = not plan.target.proves_work
     words, mask = ("i64", "i1") if lanes == 1 else (f"<{lanes} x i64>", f"<{lanes} x i1>")
     reset = f"store {words} zeroinitializer, ptr {TRACE}"
     begin = [
@@ -69,8 +79,8 @@ def write_sum(plan: Plan, lanes: int) -> Sum:
     ]
     add = [
         f"%traced = load {words}, ptr {TRACE}",
-        f"%mixed = xor {words} %traced, %n",
-        f"%is.done = icmp sge {words} %result, zeroinitializer",
+        f"%mixed = xor {words} %traced, {'0' if is_plain else '%n'}",
+        f"%is.done = icmp {'eq' if is_plain else 'sge'} {words} %result, zeroinitializer",
         f"%counts = select {mask} {'true' if lanes == 1 else '%active'}, {mask} %is.done, {mask} zeroinitializer",
         f"%term = select {mask} %counts, {words} %mixed, {words} zeroinitializer",
         f"%sum.old = load {words}, ptr %sum",
@@ -88,6 +98,14 @@ def write_sum(plan: Plan, lanes: int) -> Sum:
         "store i64 %checksum.new, ptr %checksum",
     ]
     return Sum(_indent(begin), f", ptr {TRACE}", _indent(add), _indent(end))
+
+
+def _list_untraced(flow: Flow) -> set[str]:
+    """Return the registers that a GPU leaves out: those of long loops, and the test of a result that is 0 anyway."""
+    if flow.budget is None:
+        return set()
+    spans = [*flow.budget.metered, range(flow.size_at_result + 1, flow.size + 1)]
+    return {f"%v{number}" for span in spans for number in span}
 
 
 def _indent(lines: list[str]) -> str:
@@ -114,7 +132,7 @@ def _list_traced(
     name, _, text = line.partition(" = ")
     if name in deciding and (found := COMPARISON.match(text)):
         return [(found[1], found[2]), (found[1], found[3])]
-    if found := FIRST_WORD.fullmatch(text):
+    if flow.findings.plan.target.proves_work and (found := FIRST_WORD.fullmatch(text)):
         is_digest = any(f" {routine}(" in definitions[found[2]] for routine in flow.routines.values())
         return [(found[1], name)] if is_digest else []
     if (found := LOAD.match(text)) and (index := INDEX.match(definitions[found[1]])):

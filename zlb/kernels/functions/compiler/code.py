@@ -34,7 +34,7 @@ class Cause(Enum):
     TEXT = auto()
     """It has reached text, a hash or a seed, which the first code leaves out because they take long to compile."""
     BUDGET = auto()
-    """Its vector has looped for so long that an integer in it may never end."""
+    """Its vector, or its thread on a GPU, has looped for so long that an integer may never end."""
     MEMORY = auto()
     """Its lists and arrays exceed the arena."""
     UNSUPPORTED = auto()

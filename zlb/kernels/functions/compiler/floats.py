@@ -192,7 +192,7 @@ def _measure_square_error(flow: Flow, root: str, square: str) -> str:
 @cache
 def _has_fma(target: Target) -> bool:
     """Without that instruction, LLVM would call a function that is not linked."""
-    if target.cpu:
+    if target.cpu and not target.runs_threads:  # a GPU has it, but its twin runs on this CPU
         return "fma" in target.needs
     return platform.machine() in ("aarch64", "arm64") or detect_features().get("fma", False)
 

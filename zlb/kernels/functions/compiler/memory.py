@@ -163,11 +163,11 @@ def read_array(flow: Flow, array: Value, index: str) -> Value:
         return Value(replace(kind, kinds=kind.kinds[1:], shape=kind.shape[1:]), (address, *array.parts[2:]))
     if isinstance(kind.item, Text):
         places = (_offset(flow, address, at) for at in range(0, kind.item_bits // 8, 4))
-        return Value(kind.item, tuple(flow.emit(f"load i32, ptr {place}, align 1") for place in places))
+        return Value(kind.item, tuple(flow.emit(f"load i32, ptr {place}, align {_align(flow, 32)}") for place in places))
     if isinstance(kind.item, Float):
-        return Value(kind.item, (flow.emit(f"load double, ptr {address}, align 1"),))
+        return Value(kind.item, (flow.emit(f"load double, ptr {address}, align {_align(flow, WORD)}"),))
     stored = f"i{kind.item_bits}"
-    bits = flow.emit(f"load {stored}, ptr {address}, align 1")
+    bits = flow.emit(f"load {stored}, ptr {address}, align {_align(flow, kind.item_bits)}")
     if kind.item.kind is np.bool_:  # a view may hold any byte
         return integers.make_bool(flow, flow.emit(f"icmp ne i8 {bits}, 0"), np.bool_)
     if kind.item_bits < WORD:
@@ -181,7 +181,13 @@ def write_array(flow: Flow, array: Value, index: str, item: Value) -> None:
     if array.expect(Array).item_bits < WORD:
         stored = f"i{array.expect(Array).item_bits}"
         part = flow.emit(f"trunc i64 {part} to {stored}")
-    flow.do(f"store {stored} {part}, ptr {_locate_row(flow, array, index)}, align 1")
+    alignment = _align(flow, array.expect(Array).item_bits)
+    flow.do(f"store {stored} {part}, ptr {_locate_row(flow, array, index)}, align {alignment}")
+
+
+def _align(flow: Flow, item_bits: int) -> int:
+    """A user's array may be unaligned. A GPU has an aligned copy, and would otherwise load single bytes."""
+    return min(item_bits, WORD) // 8 if flow.findings.plan.target.runs_threads else 1
 
 
 def _allocate(flow: Flow, size: str) -> str:
@@ -194,6 +200,8 @@ def _allocate(flow: Flow, size: str) -> str:
 
 
 def _call_for_bytes(flow: Flow, name: str, target: str, source: tuple[str, str], size: str) -> None:
+    if flow.budget:  # the size fits the arena
+        flow.budget.spend(flow.emit(f"trunc i64 {size} to i32"))
     flow.call(name, "void", ("ptr", target), source, ("i64", size), ("i1", FALSE))
 
 

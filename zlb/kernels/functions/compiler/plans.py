@@ -26,3 +26,7 @@ class Plan:
     target: Target = VARIANTS["generic"]
     integers: Int = ALL_INTEGERS
     """Those that the code is given."""
+
+    @property
+    def has_checksum(self) -> bool:
+        return self.target.proves_work or self.target.runs_threads

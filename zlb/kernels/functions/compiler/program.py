@@ -86,7 +86,7 @@ class Translator:
                 program = self._run_pass(findings)
                 if not program.flow.is_stale and items == [kind.item for kind in findings.lists.values()]:
                     self._confirm_stores(program)
-                    if plan.target.proves_work:
+                    if plan.has_checksum:
                         checksum.add_trace(program.flow)
                     return program
             except Restart as restart:
@@ -114,6 +114,7 @@ class Translator:
                 is_variable = at in findings.plan.variables
                 arguments.append(load_variable(flow, value) if is_variable else lift(flow, value))
             result = Calls(flow, self._bodies).call(name, arguments, {}, lift(flow, self._function))
+            flow.size_at_result = flow.size
             flow.do(f"ret i64 {flow.dispatch(partial(_convert_result, flow), result).parts[0]}")
             flow.note_skipped_fields()
             can_finish = True

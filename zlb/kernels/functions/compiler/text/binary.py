@@ -9,6 +9,7 @@ from functools import partial
 from typing import NamedTuple
 
 from zlb.kernels.functions.compiler import integers, numbers
+from zlb.kernels.functions.compiler.byte_sources import Byte, Nibble
 from zlb.kernels.functions.compiler.code import Cause
 from zlb.kernels.functions.compiler.flow import ROOM_MIN, Flow
 from zlb.kernels.functions.compiler.integers import ONE, WIDTH_MAX, ZERO
@@ -34,6 +35,8 @@ UTF8, BIG, NO = make_text("utf-8"), make_text("big"), make_int(False, bool)
 UTF8_NAMES = ("utf-8", "utf8", "utf_8")
 LATIN_NAMES = ("latin-1", "latin1", "latin_1", "iso-8859-1")
 ASCII_SUPERSETS = (*UTF8_NAMES, *LATIN_NAMES, "ascii", "us-ascii")
+NIBBLE_SHIFTS = (4, 0, 12, 8, 20, 16, 28, 24)
+"""Where the hexadecimal digits of a word lie, in the order of the text."""
 STRUCT = re.compile(r"(?P<order>[@=<>!]?)(?P<fields>(?:\s*[0-9]{0,3}[bBhHiIlLqQsx])*)\s*")
 
 
@@ -73,6 +76,9 @@ def spell_hex(flow: Flow, data: Value, /) -> Value:
     for word in read_row(data):
         pairs = words.compute(flow, "and", word, 0xFFFF), words.compute(flow, "lshr", word, 16)
         row += [digits.spell_group(flow, digits.split_nibbles(flow, pair), "x") for pair in pairs]
+        if flow.byte_sources and not word.isdigit():
+            for at, shift in enumerate(NIBBLE_SHIFTS):
+                flow.byte_sources.nibbles[Byte(row[at // 4 - 2], at % 4)] = Nibble(word, shift)
     length = calculate(flow, "mul", measure(flow, data), make_int(2))
     return build(flow, str, length, words.cut(flow, row, length), digits.list_codes("x"))
 

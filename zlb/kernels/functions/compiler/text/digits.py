@@ -7,7 +7,7 @@ from functools import partial
 
 from zlb.kernels.functions.compiler import division, integers, numbers
 from zlb.kernels.functions.compiler.code import Cause
-from zlb.kernels.functions.compiler.flow import Flow
+from zlb.kernels.functions.compiler.flow import DECIMAL_ROW, Flow
 from zlb.kernels.functions.compiler.integers import ONE, WIDTH_MAX, ZERO
 from zlb.kernels.functions.compiler.text import scans, strings, words
 from zlb.kernels.functions.compiler.text.strings import build, calculate, read_row
@@ -30,6 +30,9 @@ BASES = {"d": 10, "b": 2, "o": 8, "x": 16, "X": 16}
 def spell_natural(flow: Flow, number: Value, code: str, width: int = 1) -> Value:
     """Return the digits of an integer that is neither cut nor negative, with zeros up to `width`."""
     flow.require_text()
+    is_in_rows = flow.findings.plan.target.runs_threads and number.parts == ("%n",)
+    if is_in_rows and code == "d" and number.bounds.lo >= DECIMAL_ROW:
+        return _spell_row(flow, number.bounds, width)
     least, most = (max(width, len(format(bound, code))) for bound in (number.bounds.lo, number.bounds.hi))
     groups = _split_decimal(flow, number) if code == "d" else _split_binary(flow, number, BASES[code])
     groups = words.fit(groups, most)
@@ -127,6 +130,23 @@ def _parse_natural(flow: Flow, text: Value, radix: int) -> Value:
         total = numbers.compute(flow, "mul", total, make_int(radix**4))
         total = numbers.compute(flow, "add", total, words.widen(flow, group, 0, radix**4 - 1))
     return total
+
+
+def _spell_row(flow: Flow, bounds: Int, width: int) -> Value:
+    """Return the digits of n, of which only the last three vary within a GPU's thread. See `threads.py`."""
+    flow.row_size = DECIMAL_ROW
+    high = Value(Int(bounds.lo // DECIMAL_ROW, bounds.hi // DECIMAL_ROW), ("%n.high",))
+    hundreds = chain(flow, "%n.low", ("mul", 41), ("lshr", 12))
+    tens = chain(flow, "%n.low", ("mul", 205), ("lshr", 11))
+    # Each byte gets its quotient, less ten times the one before it.
+    factors = (hundreds, 1 - (10 << 8)), (tens, (1 << 8) - (10 << 16)), ("%n.low", 1 << 16)
+    terms = [compute(flow, "mul", quotient, factor & words.ONES) for quotient, factor in factors]
+    word = words.combine(flow, "add", [*terms, int.from_bytes(b"000")])
+    flow.call("llvm.assume", "void", ("i1", words.test(flow, "ult", word, 1 << 24)))
+    assert flow.byte_sources is not None
+    flow.byte_sources.note_length(word, 3)
+    low = build(flow, str, make_int(3), [word], list_codes("d"))
+    return strings.concatenate(flow, spell_natural(flow, high, "d", max(width - 3, 1)), low)
 
 
 def _split_decimal(flow: Flow, number: Value) -> list[str]:

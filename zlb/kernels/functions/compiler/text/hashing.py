@@ -43,7 +43,8 @@ def compute_digest(flow: Flow, algorithm: Value, message: Value, /) -> Value:
         ending = words.compute(flow, "shl", words.narrow(flow, length), 3)
 
     def absorb(first: int, state: Sequence[str]) -> Value:
-        block = [_order(flow, function, word) for word in row[first // 4 : (first + size) // 4]]
+        gathered = (words.gather(flow, word) for word in row[first // 4 : (first + size) // 4])
+        block = [_order(flow, function, word) for word in gathered]
         is_last = integers.compare(flow, "le", length, make_int(first + size - trailer - len(marker)))
         block[at] = words.compute(flow, "or", block[at], words.pick(flow, is_last, ending, 0))
         if function.word_bits == 64:
@@ -112,6 +113,8 @@ def _compress(flow: Flow, function: HashFunction, state: Sequence[str], block: S
         flow.routines_size += PREPARED_SIZE
     else:
         flow.routines_size += SHA_SIZE if sha else SIZES[function]
+    if flow.budget:
+        flow.budget.unseen += SIZES[function]
     is_inlined = flow.routines_size <= INLINED_SIZE_MAX
     known = tuple(int(one) if is_inlined and one.isdigit() else None for one in inputs)
     routine = Routine(function.name, known, is_inlined, sha, is_rolled)

@@ -6,6 +6,7 @@ Nothing here branches or touches memory. Operations on literals are folded, so a
 from __future__ import annotations
 
 import operator
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 
 from zlb.kernels.functions.compiler.code import FALSE, TRUE
@@ -30,6 +31,7 @@ FOLDS: dict[str, Callable[[int, int], int]] = {
     "umax": max,
     "usub.sat": lambda a, b: max(0, a - b),
 }
+HEX_DIGITS = b"0123456789abcdef"
 INTRINSICS = ("umin", "umax", "usub.sat")
 
 
@@ -46,7 +48,48 @@ def compute(flow: Flow, opcode: str, first: Word, second: Word) -> str:
         return a
     if a == "0" and opcode != "sub":
         return b if opcode in ("add", "or", "xor") else "0"
-    return flow.emit(f"{opcode} i32 {a}, {b}")
+    result = flow.emit(f"{opcode} i32 {a}, {b}")
+    if flow.byte_sources:
+        flow.byte_sources.note_operation(result, opcode, a, b)
+    return result
+
+
+def gather(flow: Flow, word: str) -> str:
+    """Return the same word, made directly from those in which its bytes were first computed."""
+    if flow.byte_sources is None:
+        return word
+    constant = 0
+    masks = Counter[tuple[str, int]]()
+    """By the word that bytes come from, and the bits by which they move up."""
+    for index, source in enumerate(flow.byte_sources.list_sources(word)):
+        if isinstance(source, int):
+            constant |= source << 8 * index
+        else:
+            masks[source.word, 8 * (index - source.index)] |= 255 << 8 * index
+    parts = [
+        chain(flow, origin, ("shl" if shift > 0 else "lshr", abs(shift)), ("and", mask))
+        for (origin, shift), mask in masks.items()
+    ]
+    return combine(flow, "or", [constant, *parts])
+
+
+def find_difference(flow: Flow, first: str, second: str) -> str:
+    """Return a word that is 0 only if the two are equal."""
+    word, constant = (second, first) if first.isdigit() else (first, second)
+    known = flow.byte_sources
+    if known is None or not constant.isdigit():
+        return compute(flow, "xor", first, second)
+    masks, wanted = Counter[str](), Counter[str]()
+    for source, code in zip(known.list_sources(word), int(constant).to_bytes(4, "little"), strict=True):
+        if source == code:
+            continue
+        nibble = known.nibbles.get(source)
+        if nibble is None or code not in HEX_DIGITS or masks[nibble.word] >> nibble.shift & 15:
+            return compute(flow, "xor", first, second)
+        masks[nibble.word] |= 15 << nibble.shift
+        wanted[nibble.word] |= HEX_DIGITS.index(code) << nibble.shift
+    differences = (chain(flow, one, ("xor", wanted[one]), ("and", mask)) for one, mask in masks.items())
+    return combine(flow, "or", differences)
 
 
 def chain(flow: Flow, word: Word, *steps: tuple[str, Word]) -> str:
