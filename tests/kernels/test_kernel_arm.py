@@ -218,7 +218,11 @@ def search_on_arm(kernel, start, count, tmp_path, monkeypatch, sha=None):
     }
     machine = make_machine(features="+neon,+sha2" if sha else "")
     translated = programs[-1].format_module(is_x86=False)
-    link(machine, optimise(translated.text, machine, lambda _: translated.routines.define()), tmp_path / "search")
+    link(
+        machine,
+        optimise(translated.text, machine, lambda _: translated.routines.define()),
+        tmp_path / "search",
+    )
 
     offsets = {"stop_flag": 512, "addresses": 576, "results": 1024, "records": 8192, "arena": 32768}
     places = {name: MEMORY_AT + offset for name, offset in offsets.items()}

@@ -59,7 +59,16 @@ from tests.modes.kernels.failure_table import (
     draw_broken_search,
 )
 from tests.modes.kernels.lent_searcher import LentBrokenSearch, LentSearcher
-from tests.modes.kernels.runs import BROWSERS, RATES, BrowserRun, KernelRun, RateRun, open_kernel_player
+from tests.modes.kernels.runs import (
+    BROWSERS,
+    GPU,
+    RATES,
+    BrowserRun,
+    GpuRun,
+    KernelRun,
+    RateRun,
+    open_kernel_player,
+)
 from tests.modes.kernels.whole_searcher import WholeSearcher
 from tests.modes.kernels.whole_searches import WHOLE, WHOLE_PERIOD, WholeSearch, draw_whole_search
 from tests.modes.libraries import draw_module, run_examples
@@ -267,7 +276,7 @@ def list_kernel_runs(lab: Lab, options: argparse.Namespace) -> Iterator[tuple[st
         return {name: run for name, run in drawn.items() if isinstance(run, kind)}
 
     named = "".join([*options.having, *(options.replay or ())])
-    kinds = {RATES: RateRun, BROWSERS: BrowserRun}
+    kinds = {RATES: RateRun, BROWSERS: BrowserRun, GPU: GpuRun}
     single = next((kind for word, kind in kinds.items() if word in named), KernelRun)
     drawn = choose_scenarios(options, single, parse)
     home = lab.root / "kernels"

@@ -34,6 +34,7 @@ from typing import NamedTuple, Protocol
 from zlb.browsers.desks import Cut, Desk, Verdict
 from zlb.browsers.sessions import STALL_S, STALLED
 from zlb.core import humanize
+from zlb.core.config import DeviceConfig
 from zlb.core.events import Event, JobEnded, JobProgress, WorkerAccused
 from zlb.core.ids import NodeId, RunId
 from zlb.core.limits import MS, SECOND, SLOTS_MAX, WORKERS_PER_JOB_MAX
@@ -159,6 +160,9 @@ class TabRuns(KernelRuns):
         spare = 1 if cores else 0  # its runs wait
         return max(home, min(home + cores + spare, SLOTS_MAX))
 
+    def find_devices(self) -> DeviceConfig | None:
+        return self._home.find_devices()
+
     def on_event(self, event: Event) -> None:
         if isinstance(event, WorkerAccused) and event.is_browser:
             self.ban(event.node, event.why)
@@ -172,7 +176,9 @@ class TabRuns(KernelRuns):
             self._assign()
 
     def run(self, run_id: RunId, work: Work) -> None:
-        assert isinstance(work, SearchRange), "a local search does nothing else"
+        if not isinstance(work, SearchRange):
+            self._home.run(run_id, work)
+            return
         if not self._has_begun:  # the user should know at once if the link is of no use
             self._has_begun = True
             self._prepare(work.start)

@@ -78,6 +78,8 @@ class DeviceConfig(Struct, frozen=True):
     """The kernels that they can run."""
     uses_cpu: bool = True
     """Whether the CPU slots hash beside them."""
+    tries_others: bool = False
+    """Whether they are asked to run the other kernels too, job by job."""
 
 
 class WorkerConfig(Struct, frozen=True):

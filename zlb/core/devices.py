@@ -15,7 +15,9 @@ WHOLE_DEVICE = 10_000
 SHARE_MIN = 0.01
 GPUS_TAKEN = "its GPUs are in use by another run or peer of the same account"
 CPU = "cpu"
-NOT_ON_DEVICES = "runs on the CPU: devices search only ranges, with the built-in hashes"
+NOT_ON_DEVICES = (
+    "runs on the CPU: devices search only ranges, with the built-in hashes and with @zlb.kernel functions"
+)
 
 
 def read_hash_on(text: str) -> list[str]:

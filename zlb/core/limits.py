@@ -279,6 +279,8 @@ PREFETCHED_CALL_NS_MAX = 100 * MS
 """Longer calls wait for a free slot, unless the peer is distant: the gap between them hardly matters."""
 PREFETCHED_BATCHES_MAX = 1_024
 """Batches of one run on one peer beyond which none is prefetched."""
+RUNS_PER_DEVICE = 2
+"""One runs, and the next waits in the driver, so that the device is never idle between them."""
 DEVICES_MAX = 256
 """GPUs that one peer lends. Eight cards with seven MIG instances each are 56."""
 LABELS_MAX = 32

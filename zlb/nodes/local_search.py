@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 
+from zlb.core.config import DeviceConfig
 from zlb.core.effects import Effect, Emit, Publish, Send
 from zlb.core.events import INTERRUPTED, TIMEOUT, JobEnded, NeighbourUp, Stopped
 from zlb.core.ids import Address, NodeId, RunId
@@ -72,6 +73,12 @@ class LocalSearch(Core):
         """Follow the size of an engine's cluster."""
         now = self._leave_out_pauses(now)
         self._deliver(now, self.worker.on_resize(now, slots))
+        return self.flush()
+
+    def on_devices(self, now: int, devices: DeviceConfig) -> list[Effect]:
+        """Follow the GPUs that peers lend."""
+        now = self._leave_out_pauses(now)
+        self._deliver(now, self.worker.on_devices(now, devices))
         return self.flush()
 
     def on_caught(self, now: int, node: NodeId, why: str) -> list[Effect]:

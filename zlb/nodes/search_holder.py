@@ -6,6 +6,7 @@ import random
 from collections import deque
 from collections.abc import Iterable
 
+from zlb.core.config import DeviceConfig
 from zlb.core.effects import Effect, Persist, Publish, Send
 from zlb.core.events import Answered, Event, RosterKnown
 from zlb.core.held_searches import find_held_search
@@ -64,6 +65,9 @@ class SearchHolder(Client):
 
     def on_resize(self, now: int, slots: int) -> list[Effect]:
         return self._step(now, self.worker.on_resize(now, slots))
+
+    def on_devices(self, now: int, devices: DeviceConfig) -> list[Effect]:
+        return self._step(now, self.worker.on_devices(now, devices))
 
     def on_caught(self, now: int, node: NodeId, why: str) -> list[Effect]:
         """Accuse a peer that has failed a check of calls."""

@@ -284,6 +284,8 @@ def _drive_kernel_runs(
         if isinstance(event, JobProgress):
             if (slots := runs.count_slots()) != node.worker.config.slots:
                 reactor.call(lambda now: node.on_resize(now, slots))
+            if (devices := runs.find_devices()) and devices != node.worker.config.devices:
+                reactor.call(partial(node.on_devices, devices=devices))
             # If there are other workers, ours may only pass slices on.
             peers = tuple(view for view in event.workers if view.tested or view.node != node.worker.me)
             event = event._replace(workers=peers or event.workers)

@@ -4,6 +4,7 @@ import logging
 
 from zlb.core.devices import CPU, NOT_ON_DEVICES, read_hash_on
 from zlb.kernels import Kernel, load_kernel
+from zlb.kernels.function_kernel import FunctionKernel
 from zlb.kernels.hashes.kernel import HashKernel
 from zlb.membership.grid_target import GridTarget
 
@@ -33,7 +34,7 @@ def place_hashing(
         log.warning("hash_on has no effect on the peers that do this work; give --hash-on to zlb peer")
         return target
     loaded = load_kernel(kernel) if isinstance(kernel, str) else kernel
-    if not isinstance(loaded, HashKernel):
+    if not isinstance(loaded, HashKernel | FunctionKernel):
         warn_of_cpu(words, f"kernel {loaded.name}")
         return target
     from zlb.drivers.devices.choice import choose_devices

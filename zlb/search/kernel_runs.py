@@ -14,6 +14,7 @@ from zlb.core.work import Outcome, Searched, SearchRange, Work, WorkFailed
 from zlb.drivers.run_executor import RunExecutor
 
 if TYPE_CHECKING:
+    from zlb.core.config import DeviceConfig
     from zlb.drivers.kernel_threads import Workers
 
 ONE_CORE = "Python computes this search on one core, because worker processes cannot run its kernel: %s"
@@ -38,6 +39,10 @@ class KernelRuns(RunExecutor):
     @abstractmethod
     def on_event(self, event: Event) -> None:
         """Called in the thread that also calls `run`."""
+
+    def find_devices(self) -> DeviceConfig | None:
+        """Return the GPUs of other machines on which it can perform runs now, if it looks for any."""
+        return None
 
     def count_foreign(self, integers: int) -> None:
         """Note integers that browsers have searched beside it. A negative number takes them back."""
@@ -105,7 +110,9 @@ class LocalKernelRuns(KernelRuns):
             self._switch_if_due(next(iter(self._in_threads.values())))
 
     def run(self, run_id: RunId, work: Work) -> None:
-        assert isinstance(work, SearchRange), "a local search does nothing else"
+        if not isinstance(work, SearchRange) or work.device:
+            self._threads.run(run_id, work)
+            return
         self._switch_if_due(work)
         if self._calls is None or self._has_calls_failed:
             self._in_threads[run_id] = work
@@ -168,7 +175,9 @@ class LocalKernelRuns(KernelRuns):
         if ended is None:
             return None
         run_id, outcome = ended
-        work = self._in_threads.pop(run_id)
+        work = self._in_threads.pop(run_id, None)
+        if work is None:  # a device's
+            return ended
         reason = self._repeated.pop(run_id, "")
         if reason and isinstance(outcome, Searched) and outcome.stopped_at > work.start:
             self._stay_in_threads(reason)

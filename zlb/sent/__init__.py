@@ -1,6 +1,7 @@
 """Searches whose kernel travels to the machines as a function. Their slices are ordinary calls.
 
     kernel_calls.py      the executor of such a search, attached or held
+    gpu_slices.py        its runs on the GPUs of peers
     slice_call.py        one call
     slice_machines.py    what the search has learned about its machines
     desk_calls.py        the calls that compile for browsers, and review their results

@@ -29,7 +29,7 @@ class DeskCalls:
 
     def ask(self, order: bytes, seconds: float) -> bytes | str:
         ended: Future[SliceEnd] = Future()
-        terms = SliceTerms(0, 0, frozenset(), follows_failure=False, order=order)
+        terms = SliceTerms(0, 0, frozenset(), follows_failure=False, request=("answer", order))
         # Only a timeout replaces a worker that hangs before it begins the call. Cancelling would keep it.
         spec = self._spec._replace(options=self._spec.options._replace(timeout=seconds))
         call = SliceCall(self._queue, spec, NO_INTEGERS, terms, SliceMachines(), ended.set_result)

@@ -13,6 +13,7 @@ from zlb.calls.client.call_queue import CallQueue
 from zlb.calls.client.lifecycle import Call, CallSpec, may_prefetch
 from zlb.calls.packing.call_batch import NONE_ELIGIBLE, Batch, BatchEnd, Returned
 from zlb.calls.packing.pickled_calls import pack_calls, unpack_results
+from zlb.calls.sent_kernel import Operation
 from zlb.core.grid_errors import JobFailed, WorkerLost
 from zlb.core.work import SearchRange
 from zlb.protocols.calls.call_attempt import Eligibility
@@ -50,10 +51,10 @@ class SliceTerms(NamedTuple):
     """Whether the slice has failed on a machine. If it fails on all, that is reported instead of waiting for more."""
     is_patient: bool = False
     """Whether it waits without limit for a machine that may search it, whatever has happened to it."""
-    claimed: tuple[int, ...] | None = None
-    """If set, the call only confirms these hits."""
-    order: bytes | None = None
-    """If set, it only answers this order of `kernels/lent_orders.py`."""
+    request: tuple[Operation, *tuple[object, ...]] | None = None
+    """What the call asks of `SentKernel`, if not a search of its slice on the CPU."""
+    peer: str = ""
+    """If set, only this peer may take it."""
 
 
 class SliceEnd(NamedTuple):
@@ -80,11 +81,7 @@ class SliceCall(Call):
         machines: SliceMachines,
         on_end: Callable[[SliceEnd], None],
     ) -> None:
-        row: tuple[object, ...] = work.start, work.stop, work.hits_max, tuple(map(tuple, work.patterns))
-        if terms.order is not None:
-            row += None, terms.order
-        elif terms.claimed is not None:
-            row += (terms.claimed,)
+        row = terms.request or (work.start, work.stop, work.hits_max, tuple(map(tuple, work.patterns)))
         super().__init__(queue, spec, *pack_calls([row], {}, spec.name))
         self.options = spec.options
         self._seen: tuple[Batch | None, str] = None, ""
@@ -136,10 +133,10 @@ class SliceCall(Call):
             return None
         batch.backlog = self._terms.backlog
         avoided = self._terms.avoided | self._machines.avoided | self._machines.resting
-        if avoided or batch.eligibility or self._terms.is_patient:
+        if avoided or batch.eligibility or self._terms.is_patient or self._terms.peer:
             given = batch.eligibility or Eligibility(frozenset())
             batch.eligibility = given._replace(
-                avoided=given.avoided | avoided, awaited=self._explain_awaited()
+                avoided=given.avoided | avoided, awaited=self._explain_awaited(), only=self._terms.peer
             )
         return batch
 

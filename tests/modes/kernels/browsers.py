@@ -96,7 +96,7 @@ def improve_at_once(assign: Callable = setattr) -> None:
     assign(lent_kernel, "GIVEN_UP_MIN", 1)
     assign(lent_kernel, "IMPROVED_SHARE", 0)
     assign(lent_kernel, "UNUSABLE_SHARE", math.inf)
-    assign(lent_kernel.Twin, "has_constant_trace", lambda *_: False)
+    assign(lent_kernel.BrowserTwin, "has_constant_trace", lambda *_: False)
 
 
 def main() -> None:

@@ -16,7 +16,7 @@ from tests.modes.kernels.programs import DrawnKernel, draw_kernel
 from tests.modes.outcomes import Difference
 from tests.modes.trial import Verdict
 
-RATES, BROWSERS = "rates", "browsers"
+RATES, BROWSERS, GPU = "rates", "browsers", "gpu"
 RATIO_STEPS = (10, 2, 1, 0.8)
 
 
@@ -70,6 +70,15 @@ class BrowserRun(KernelRun):
         return json.dumps({"seed": self.seed, "omitted": self.omitted, BROWSERS: True})
 
 
+class GpuRun(KernelRun):
+    """A kernel that is searched on a GPU: a real one, or else the stand-in driver."""
+
+    player = "tests.modes.kernels.gpus"
+
+    def to_json(self) -> str:
+        return json.dumps({"seed": self.seed, "omitted": self.omitted, GPU: True})
+
+
 def _omit(at: int, run: KernelRun) -> KernelRun:
     return replace(run, omitted=(*run.omitted, at))
 
@@ -84,6 +93,8 @@ def judge(run: KernelRun, report: dict) -> Verdict:
         return Verdict([], remark=_describe_ratio(report["ratio"]))
     if isinstance(run, BrowserRun) and said:
         return Verdict([], remark="not for browsers")
+    if isinstance(run, GpuRun) and said:
+        return Verdict([], remark=said)
     return Verdict(
         [], remark="partly computed by Python" if report["left"] > 0 else "compiled for every integer"
     )

@@ -37,13 +37,20 @@ class StandIn:
         self._cache = cache_folder
         self.configure()
 
-    def configure(self, capabilities=(86,), version=13000, fault="", good_launches=0, errors=None):
-        """After `good_launches`, each has the `fault` (see `run_kernel`). `errors` has codes by function."""
+    def configure(
+        self, capabilities=(86,), version=13000, fault="", good_launches=0, errors=None, kernel_per_s=0
+    ):
+        """After `good_launches`, each has the `fault` (see `run_kernel`). `errors` has codes by function.
+
+        With `kernel_per_s`, a user's kernel seems to run at that rate: a long launch runs only its sampled thread, and
+        sleeps for the others. That is right only for a kernel without hits.
+        """
         settings = {
             "capabilities": capabilities,
             "version": version,
             "fault": fault,
             "good_launches": good_launches,
+            "kernel_per_s": kernel_per_s,
             "errors": errors or {},
             "cache": str(self._cache),
         }

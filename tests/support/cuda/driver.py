@@ -28,6 +28,7 @@ INVALID_VALUE, OUT_OF_MEMORY, NO_DEVICE, INVALID_CONTEXT, NO_BINARY, INVALID_PTX
 NOT_READY, LAUNCH_FAILED, UNKNOWN = 600, 719, 999
 MULTIPROCESSOR_COUNT, CAPABILITY_MAJOR, CAPABILITY_MINOR = 16, 75, 76
 BLOCKING_SYNC = 4
+WHOLE_LAUNCH_MAX = 4096
 FUNCTIONS = {}
 
 
@@ -258,10 +259,12 @@ def build(source):
     if not library.exists():
         draft = library.with_suffix(f".{os.getpid()}")
         command = ["gcc", "-Og", "-fwrapv", "-fno-strict-aliasing", "-w", "-shared", "-fPIC", "-xc", "-"]
-        subprocess.run([*command, "-o", draft], input=source, text=True, check=True)
+        subprocess.run(
+            [*command, "-ffp-contract=off", "-lm", "-o", draft], input=source, text=True, check=True
+        )
         draft.replace(library)
     launch = ctypes.CDLL(library).launch
-    launch.argtypes = c_void_p, c_void_p, c_uint, c_uint, c_uint, c_uint64, c_uint64
+    launch.argtypes = c_void_p, c_void_p, c_uint, c_uint, c_uint, c_uint64, c_uint64, c_uint64
     return launch
 
 
@@ -310,9 +313,13 @@ def run_kernel(launch, values, groups, rows, group_size, fault):
     while math.gcd(step, total) > 1:
         step += 1
     addresses = (c_void_p * len(values))(*map(ctypes.addressof, values))
-    state.sticky_error = launch(
-        state.allocations, addresses, groups, rows, group_size, random.randrange(total), step
-    )
+    first, wanted = random.randrange(total), total
+    if SETTINGS["kernel_per_s"]:
+        start, stop, _, _, sampled = (int.from_bytes(value, "little") for value in values[-5:])
+        if stop - start > WHOLE_LAUNCH_MAX:
+            first, wanted = sampled, 1
+            time.sleep((stop - start) / SETTINGS["kernel_per_s"])
+    state.sticky_error = launch(state.allocations, addresses, groups, rows, group_size, first, step, wanted)
     if fault and not state.sticky_error:
         found = (c_uint64 * 2).from_address(state.locate(*struct.unpack("Q", values[0]), 16))
         if fault == "lost records":

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from zlb.calls.client.referee import Referee
+    from zlb.core.ids import NodeId
     from zlb.drivers.step_thread import StepThread
     from zlb.workspace.moved_in.remains import SpareTrail
     from zlb.workspace.undo.recorder import Recorder
@@ -67,6 +68,10 @@ class Runner(ABC):
     def referee(self) -> Referee | None:
         """The judge of volunteers' results; None unless calls run on peers."""
         return None
+
+    def count_gpus(self, needs: Needs) -> dict[NodeId, int]:
+        """Return how many GPUs each trusted peer lends that could run a call with these `needs`."""
+        return {}
 
     def discover(self) -> None:  # noqa: B027 - optional
         """Wait until `slots` includes the peers that are about to answer."""
@@ -222,6 +227,10 @@ class CallQueue:
     def count_slots(self) -> int:
         """Return how many batches run at once."""
         return max(1, (self._runner or self._start_runner()).slots)
+
+    def count_gpus(self, needs: Needs) -> dict[NodeId, int]:
+        """See `Runner.count_gpus`."""
+        return (self._runner or self._start_runner()).count_gpus(needs)
 
     def discover_slots(self) -> int:
         """Like `count_slots`, for callers that ask only once. It may block for some round trips."""

@@ -23,6 +23,22 @@ def find_helpers(worker: int) -> set[Process]:
     return set(filter(holds_memory, helpers))
 
 
+def has_foreign_helpers(worker: int) -> bool:
+    """zlb's own process for a GPU does not count: it is idle between two slices, and ends with its worker."""
+    import psutil
+
+    from zlb.drivers.devices.messages import CHILD_MODULE
+
+    for process in find_helpers(worker):
+        with suppress(psutil.NoSuchProcess):
+            try:
+                if CHILD_MODULE not in process.cmdline():
+                    return True
+            except psutil.AccessDenied:
+                return True
+    return False
+
+
 def kill_helpers(worker: int) -> set[Process]:
     import psutil
 

@@ -41,7 +41,7 @@ from zlb.calls.exchange.messages import CLEAN_UP_S
 from zlb.calls.packing.call_batch import INTERRUPTED_END, Batch, BatchEnd
 from zlb.calls.pool.device_holders import DeviceHolders
 from zlb.calls.pool.freezer import Freezer
-from zlb.calls.pool.helper_processes import find_helpers
+from zlb.calls.pool.helper_processes import has_foreign_helpers
 from zlb.calls.pool.idle_workers import IdleWorkers
 from zlb.calls.pool.replaced_files import explain_replacement
 from zlb.calls.pool.worker_group import WorkerGroup
@@ -345,7 +345,7 @@ class WorkerPool:
         setup = batch.program.setup
         for worker in group.workers:
             if not (worker.batches or worker.is_retired) and worker.suits(batch):
-                if not (batch.gpus and find_helpers(worker.pid)):
+                if not (batch.gpus and has_foreign_helpers(worker.pid)):
                     return worker
                 self._retire(worker)  # what its last call has left running may use the device
         if why := explain_replacement():

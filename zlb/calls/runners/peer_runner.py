@@ -89,6 +89,11 @@ class PeerRunner(Runner):
             return list(self._scheduler.sessions)
         return self._scheduler.peers.list_fitting(needs)
 
+    def count_gpus(self, needs: Needs) -> dict[NodeId, int]:
+        sessions = list(self._scheduler.sessions.values())
+        lenders = (one for one in sessions if one.status.gpus and not one.is_volunteer)
+        return {one.node: one.status.gpus for one in lenders if not one.explain_misfit(needs)}
+
     def holds_back(self, needs: Needs) -> bool:
         if self._connection.failure:  # then every batch is taken, to end it
             return False

@@ -37,7 +37,7 @@ class HashChoice(NamedTuple):
     @property
     def config(self) -> DeviceConfig:
         models = tuple((device.name, device.model[:TEXT_BYTES_MAX]) for device in self.devices)
-        return DeviceConfig(models, frozenset(HASHES), self.uses_cpu)
+        return DeviceConfig(models, frozenset(HASHES), self.uses_cpu, tries_others=True)
 
     def describe(self) -> str:
         names = [f"{device.name} ({device.model})" for device in self.devices]

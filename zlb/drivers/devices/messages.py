@@ -8,8 +8,10 @@ from msgspec import Struct
 
 from zlb.core.work import Measure, Measured, Searched, SearchRange
 from zlb.kernels.devices.description import DeviceInfo
+from zlb.kernels.functions.gpu.orders import RangeAnswer, RangeOrder
 
-CHILD_COMMAND = [sys.executable, "-P", "-m", "zlb.drivers.devices.child"]
+CHILD_MODULE = "zlb.drivers.devices.child"
+CHILD_COMMAND = [sys.executable, "-P", "-m", CHILD_MODULE]
 """Without arguments it answers with `DeviceListing` or `Fault`. With a device and a nice value it follows orders."""
 
 
@@ -21,6 +23,11 @@ class SearchOrder(Struct, tag=True):
 class MeasureOrder(Struct, tag=True):
     run: int
     measure: Measure
+
+
+class KernelOrder(Struct, tag=True):
+    run: int
+    order: RangeOrder
 
 
 class StopOrder(Struct, tag=True):
@@ -53,6 +60,11 @@ class MeasureEnded(Struct, tag=True):
     outcome: Measured
 
 
+class KernelAnswered(Struct, tag=True):
+    run: int
+    outcome: RangeAnswer
+
+
 class OrderRefused(Struct, tag=True):
     """The puzzle or the range of a run is wrong. That is not the device's fault."""
 
@@ -67,5 +79,7 @@ class Fault(Struct, tag=True):
     has_miscomputed: bool = False
 
 
-Order = SearchOrder | MeasureOrder | StopOrder
-Reply = DriverSkipped | DeviceListing | Alive | SearchEnded | MeasureEnded | OrderRefused | Fault
+Order = SearchOrder | MeasureOrder | KernelOrder | StopOrder
+Reply = (
+    DriverSkipped | DeviceListing | Alive | SearchEnded | MeasureEnded | KernelAnswered | OrderRefused | Fault
+)

@@ -7,9 +7,10 @@ import threading
 from collections.abc import Callable
 
 from zlb.core.ids import RunId
-from zlb.core.work import DeviceLost, Measure, Outcome, SearchRange
+from zlb.core.work import DeviceLost, Measure, Outcome, SearchRange, WorkFailed
 from zlb.drivers.devices.process import DeviceProcess, describe_loss
 from zlb.kernels.devices.description import DeviceInfo
+from zlb.kernels.functions.gpu.orders import RangeAnswer, RangeOrder
 
 log = logging.getLogger("zlb.kernels")
 
@@ -18,21 +19,28 @@ class OnDemandDevice:
     """A device whose first run starts a process. One that has failed loses every run until `release`."""
 
     def __init__(self, device: DeviceInfo, on_done: Callable[[RunId, Outcome], None], nice: int) -> None:
-        self._device = device
+        self.info = device
         self._on_done = on_done
         self._nice = nice
+        self._lock = threading.Lock()
+        """Guards `_process`: only `ask` is called by other threads than the reactor's."""
         self._process: DeviceProcess | None = None
 
     def run(self, run_id: RunId, work: SearchRange | Measure) -> None:
-        if self._process is None:
-            try:
-                self._process = DeviceProcess(self._device, self._on_done, self._warn, self._nice)
-            except OSError as error:
-                loss = DeviceLost(f"its process did not start: {error}")
-                self._warn(loss)
-                self._on_done(run_id, loss)
-                return
-        self._process.run(run_id, work)
+        with self._lock:
+            process = self._start()
+        if isinstance(process, DeviceLost):
+            self._on_done(run_id, process)
+        else:
+            process.run(run_id, work)
+
+    def ask(self, order: RangeOrder, stop_flag: bytearray) -> RangeAnswer | WorkFailed | DeviceLost | None:
+        """See `DeviceProcess.ask`. Set the flag before `release`, or this might start another process after it."""
+        with self._lock:
+            if stop_flag[0]:
+                return None
+            process = self._start()
+        return process if isinstance(process, DeviceLost) else process.ask(order, stop_flag)
 
     def stop(self, run_id: RunId) -> None:
         if self._process is not None:
@@ -40,15 +48,26 @@ class OnDemandDevice:
 
     def release(self) -> None:
         """End the process without blocking the reactor: a driver may take seconds to let go of it."""
-        if self._process is not None:
-            threading.Thread(target=self._process.close, name=f"{self._device.name}_close").start()
-            self._process = None
+        with self._lock:
+            process, self._process = self._process, None
+        if process is not None:
+            threading.Thread(target=process.close, name=f"{self.info.name}_close").start()
 
     def close(self) -> None:
         if self._process is not None:
             self._process.close()
 
+    def _start(self) -> DeviceProcess | DeviceLost:
+        if self._process is None:
+            try:
+                self._process = DeviceProcess(self.info, self._on_done, self._warn, self._nice)
+            except OSError as error:
+                loss = DeviceLost(f"its process did not start: {error}")
+                self._warn(loss)
+                return loss
+        return self._process
+
     def _warn(self, loss: DeviceLost) -> None:
         fate = "It is no longer used" if loss.has_miscomputed else "It will be tried again"
-        line = describe_loss(self._device, loss)
+        line = describe_loss(self.info, loss)
         log.warning("%s. %s: other devices, or else the CPU, take over its work", line, fate)

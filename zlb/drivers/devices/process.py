@@ -11,6 +11,7 @@ When a device has such a process is decided in `protocols.search.worker.device_l
 
 from __future__ import annotations
 
+import itertools
 import logging
 import queue
 import signal
@@ -19,6 +20,8 @@ import tempfile
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
+from typing import Any
 
 import msgspec
 
@@ -28,6 +31,7 @@ from zlb.drivers.devices import messages
 from zlb.drivers.system.process_trees import ProcessTree
 from zlb.green_threads import make_queue
 from zlb.kernels.devices.description import DeviceInfo
+from zlb.kernels.functions.gpu.orders import RangeAnswer, RangeOrder
 
 log = logging.getLogger("zlb.kernels")
 
@@ -40,6 +44,8 @@ NOTE_TICKS = 2
 """The user is told once if compiling takes this long."""
 EXIT_S = 1.0
 """A process that is stuck in a kernel driver may never exit."""
+FLAG_POLL_S = 0.02
+STOP_S = 0.2
 LAST_LINE_CHARACTERS = 200
 
 
@@ -62,9 +68,12 @@ class DeviceProcess:
         self._orders: queue.SimpleQueue[messages.Order | None] = make_queue()
         self._ended = threading.Event()
         self._is_closing = False
+        self._own_ids = itertools.count(-1, -1)
+        """For the orders of `ask`. Those of a worker's runs are positive."""
         self._lock = threading.Lock()
         """Guards the next three."""
-        self._runs: set[RunId] = set()
+        self._runs: dict[RunId, Callable[[Any], None]] = {}
+        """With what gets the outcome of each."""
         self._fault: DeviceLost | None = None
         self._ticks_left = COMPILE_TICKS
         self._printed = tempfile.TemporaryFile()  # noqa: SIM115 - the reader closes it
@@ -86,16 +95,27 @@ class DeviceProcess:
         return None if self._ended.is_set() else self._child.pid
 
     def run(self, run_id: RunId, work: SearchRange | Measure) -> None:
-        with self._lock:
-            fault = self._fault
-            if fault is None:
-                self._runs.add(run_id)
-        if fault is not None:
-            self._on_done(run_id, fault)
-        elif isinstance(work, Measure):
-            self._orders.put(messages.MeasureOrder(run_id, work))
+        on_done = partial(self._on_done, run_id)
+        if isinstance(work, Measure):
+            self._send(messages.MeasureOrder(run_id, work), on_done)
         else:
-            self._orders.put(messages.SearchOrder(run_id, work))
+            self._send(messages.SearchOrder(run_id, work), on_done)
+
+    def ask(self, order: RangeOrder, stop_flag: bytearray) -> RangeAnswer | WorkFailed | DeviceLost | None:
+        """Wait for the outcome of an order, in any thread but the reactor's. Once the flag is set, stop the order.
+
+        Return None if the child does not answer soon after that, as while it starts.
+        """
+        run_id = RunId(next(self._own_ids))
+        outcomes: queue.SimpleQueue[RangeAnswer | WorkFailed | DeviceLost] = make_queue()
+        self._send(messages.KernelOrder(run_id, order), outcomes.put)
+        while not stop_flag[0]:
+            with suppress(queue.Empty):
+                return outcomes.get(timeout=FLAG_POLL_S)
+        self.stop(run_id)
+        with suppress(queue.Empty):
+            return outcomes.get(timeout=STOP_S)
+        return None
 
     def stop(self, run_id: RunId) -> None:
         """Have a search end soon. Do nothing if it is not one of this device."""
@@ -108,6 +128,16 @@ class DeviceProcess:
         self._child.kill()
         self._ended.wait(2 * EXIT_S)
         self._tree.close()
+
+    def _send(self, order: messages.Order, on_done: Callable[[Any], None]) -> None:
+        with self._lock:
+            fault = self._fault
+            if fault is None:
+                self._runs[RunId(order.run)] = on_done
+        if fault is None:
+            self._orders.put(order)
+        else:
+            on_done(fault)
 
     def _write(self) -> None:
         assert self._child.stdin is not None
@@ -134,7 +164,7 @@ class DeviceProcess:
         with self._lock:
             self._ticks_left = COMPILE_TICKS if reply == messages.Alive(is_compiling=True) else HANG_TICKS
         match reply:
-            case messages.SearchEnded() | messages.MeasureEnded():
+            case messages.SearchEnded() | messages.MeasureEnded() | messages.KernelAnswered():
                 self._end(RunId(reply.run), reply.outcome)
             case messages.OrderRefused():
                 self._end(RunId(reply.run), WorkFailed(reply.why))
@@ -154,12 +184,11 @@ class DeviceProcess:
             if ticks_left < 0:
                 self._lose("its driver stopped responding")
 
-    def _end(self, run_id: RunId, outcome: Outcome) -> None:
+    def _end(self, run_id: RunId, outcome: Outcome | RangeAnswer) -> None:
         with self._lock:
-            is_open = run_id in self._runs
-            self._runs.discard(run_id)
-        if is_open:
-            self._on_done(run_id, outcome)
+            on_done = self._runs.pop(run_id, None)
+        if on_done is not None:
+            on_done(outcome)
 
     def _lose(self, why: str, has_miscomputed: bool = False) -> None:
         """End the child and its runs. Only the first reason counts."""

@@ -136,8 +136,12 @@ class CudaDevice:
         self._modules = _Resident(_load_module, _unload_module)
         self._tables = _Resident(_upload_tables, _free_tables)
         self._free: list[_Records] = []
+        self._scratch: Any = 0
+        self._scratch_bytes = 0
 
     def compile(self, program: Program) -> bytes:
+        if program.is_ptx:  # the driver compiles it, and has a cache for that
+            return program.text.encode() + b"\0"
         try:
             return ptx.load_image(program.name, program.text, self._target)
         except ptx.CompilerError as error:
@@ -146,9 +150,10 @@ class CudaDevice:
     def launch(self, code: bytes, loop: Loop, arguments: LaunchArguments) -> CudaLaunch:
         _, kernel = self._modules.get(code)
         records = self._free.pop() if self._free else _allocate_records()
-        values = [
-            np.array(int(address), np.uint64) for address in (records.on_device, *self._tables.get(loop))
-        ]
+        buffers = [records.on_device, *self._tables.get(loop)]
+        if loop.program.is_ptx:
+            buffers.append(self._find_scratch(loop.program.scratch_bytes))
+        values = [np.array(int(address), np.uint64) for address in buffers]
         for scalar, kind in zip(arguments.scalars, loop.program.scalar_types, strict=True):
             values.append(np.array(scalar, kind))
         addresses = np.array([value.ctypes.data for value in values], np.uint64)
@@ -162,6 +167,14 @@ class CudaDevice:
         _call(driver.cuMemcpyDtoHAsync, on_host, records.on_device, RECORD_BYTES, DEFAULT_STREAM)
         _call(driver.cuEventRecord, records.was_read, DEFAULT_STREAM)
         return CudaLaunch(records, self._free)
+
+    def _find_scratch(self, size: int) -> Any:
+        """All launches share one buffer, as they run in order."""
+        if size > self._scratch_bytes:
+            if self._scratch_bytes:
+                _call(driver.cuMemFree, self._scratch)
+            self._scratch, self._scratch_bytes = _call(driver.cuMemAlloc, size), size
+        return self._scratch
 
 
 class _Resident[Key, Value]:
@@ -195,8 +208,9 @@ def _unload_module(loaded: tuple[Any, Any]) -> None:
 def _upload_tables(loop: Loop) -> list[Any]:
     addresses = []
     for table in loop.tables:
-        address = _call(driver.cuMemAlloc, table.nbytes)
-        _call(driver.cuMemcpyHtoD, address, table.tobytes(), table.nbytes)
+        address = _call(driver.cuMemAlloc, max(table.nbytes, 1))
+        if table.nbytes:
+            _call(driver.cuMemcpyHtoD, address, table.tobytes(), table.nbytes)
         addresses.append(address)
     return addresses
 

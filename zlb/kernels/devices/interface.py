@@ -1,7 +1,7 @@
 """What the runtimes offer, and what they need of a loop.
 
-A loop is the kernel `search` of a program in OpenCL C. Its arguments are `found`, its tables, and its scalars. `found`
-has 64-bit words: the number of records, which the runtime clears, and then the records.
+A loop is the kernel `search` of a program in OpenCL C or PTX. Its arguments are `found`, its tables, and its scalars.
+`found` has 64-bit words: the number of records, which the runtime clears, and then the records.
 """
 
 from collections.abc import Hashable, Sequence
@@ -31,6 +31,9 @@ class Program(NamedTuple):
     text: str
     table_count: int
     scalar_types: tuple[np.dtype[Any], ...]
+    scratch_bytes: int = 0
+    is_ptx: bool = False
+    """Only CUDA runs such a text. After its tables it gets the address of `scratch_bytes` with any content."""
 
 
 class LaunchArguments(NamedTuple):

@@ -6,7 +6,7 @@ import ctypes
 import hashlib
 import platform
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
@@ -18,7 +18,7 @@ from llvmlite import binding
 
 from zlb.kernels.functions import compiler_process
 from zlb.kernels.functions.compiler.division import replace_runtime_divisions
-from zlb.kernels.functions.compiler.module import BLOCK, Frame
+from zlb.kernels.functions.compiler.module import BLOCK, Frame, Module
 from zlb.kernels.functions.compiler.program import Program
 from zlb.kernels.functions.compiler.routines import Routines
 from zlb.kernels.functions.compiler.values import Untranslatable
@@ -48,7 +48,9 @@ class FunctionSpec:
         return optimise(self.text, machine_for(self.variant), lambda _: self.routines.define())
 
 
-def optimise(text: str, machine: Any, define_routines: Callable[[str], str], may_vectorise: bool = True) -> str:
+def optimise(
+    text: str, machine: Any, define_routines: Callable[[str], str], may_vectorise: bool = True
+) -> str:
     """Return the module for one of LLVM's target machines, after the passes of `-O3`, and with its routines.
 
     `define_routines` gets the optimised module without them.
@@ -89,20 +91,32 @@ def _inline_routines(module: Any, routines: Any, builder: Any) -> None:
 class NativeLoop:
     """A kernel as machine code; implements `Loop`."""
 
-    def __init__(self, program: Program, arena_bytes: int, may_outlive_search: bool = False) -> None:
+    def __init__(
+        self,
+        module: Module,
+        targets: Sequence[Any],
+        arena_bytes: int,
+        variant: Target = VARIANTS["generic"],
+        may_outlive_search: bool = False,
+    ) -> None:
         """This does not compile yet. `may_outlive_search` says that the search may end during that."""
+        self.module = module
         self.arena_bytes = arena_bytes
-        self.uses_arena = program.flow.uses_arena
-        self.targets = program.flow.addresses
-        """They must live as long as their addresses."""
-        self._addresses = np.array(list(map(_find_address, self.targets)), np.uint64)
-        plan = program.flow.findings.plan
-        self.module = program.format_module(IS_X86 and plan.target.is_native)
-        text, routines, self._reasons, self.lanes = self.module
+        """0 if the code has no arena."""
+        self.targets = targets
+        """See `Flow.addresses`. They must live as long as their addresses."""
+        self._addresses = np.array(list(map(_find_address, targets)), np.uint64)
+        text, routines, self._reasons, self.lanes = module
         digest = hashlib.sha256((text + repr(routines)).encode()).hexdigest()
-        variant = plan.target if plan.target.is_native else VARIANTS["generic"]
         self._spec = FunctionSpec(digest, text, variant, routines=routines)
         self._may_outlive_search = may_outlive_search
+
+    @classmethod
+    def of(cls, program: Program, arena_bytes: int, may_outlive_search: bool = False) -> NativeLoop:
+        flow, target = program.flow, program.flow.findings.plan.target
+        module = program.format_module(IS_X86 and target.is_native)
+        variant = target if target.is_native else VARIANTS["generic"]
+        return cls(module, flow.addresses, arena_bytes if flow.uses_arena else 0, variant, may_outlive_search)
 
     @property
     def is_cached(self) -> bool:
@@ -130,7 +144,7 @@ class NativeLoop:
             "addresses": self._addresses,
             "results": np.empty(BLOCK, np.int64),
             "records": np.empty((RECORDS_MAX + BLOCK, 2), np.int64),
-            "arena": np.empty(self.arena_bytes if self.uses_arena else 0, np.uint8),
+            "arena": np.empty(self.arena_bytes, np.uint8),
         }
         frame = Frame(
             arena_bytes=self.arena_bytes, **{name: array.ctypes.data for name, array in buffers.items()}
@@ -169,7 +183,7 @@ def _delete_old_files() -> None:
     with suppress(
         OSError
     ):  # another process may delete them too, and `write_file` reports an unusable directory
-        files = list(compile_cache.directory().glob(f"{FunctionSpec.name}-*.o"))
+        files = list(compile_cache.directory().glob(f"{FunctionSpec.name}-*"))
         if len(files) > FILES_MAX:
             for file in sorted(files, key=lambda file: file.stat().st_mtime)[: -FILES_MAX // 2]:
                 file.unlink()

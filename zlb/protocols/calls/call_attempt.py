@@ -83,9 +83,11 @@ class Eligibility(NamedTuple):
     needs_trust: bool = False
     awaited: str = ""
     """Why it waits without limit for such a peer, if it does."""
+    only: str = ""
+    """If set, the one peer that it is meant for."""
 
     def admits(self, node: NodeId, is_volunteer: bool) -> bool:
-        if self.needs_trust and is_volunteer:
+        if (self.needs_trust and is_volunteer) or self.only not in ("", node):
             return False
         return find_machine(node) not in self.avoided
 

@@ -37,7 +37,7 @@ class HitChecker:
         queue.count_slots()  # which starts the runner
 
     def start(self, work: SearchRange, claimed: tuple[int, ...], on_end: Callable[[SliceEnd], None]) -> None:
-        terms = SliceTerms(0, 0, frozenset(), follows_failure=False, claimed=claimed)
+        terms = SliceTerms(0, 0, frozenset(), follows_failure=False, request=("confirm", work.stop, claimed))
         pauses = Backoff(REST_S_FIRST, REST_S_MAX)
 
         def attempt() -> None:

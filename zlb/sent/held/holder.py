@@ -170,6 +170,8 @@ class Holder(logging.Handler):
             runs.on_event(event)
             if isinstance(event, JobProgress):
                 reactor.call_next(partial(node.on_resize, slots=runs.count_slots()))
+                if devices := runs.find_devices():
+                    reactor.call_next(partial(node.on_devices, devices=devices))
                 while self._warnings:
                     reactor.call_next(partial(node.on_warning, text=self._warnings.popleft()))
 

@@ -43,7 +43,7 @@ def encode_program(loop: NativeLoop) -> bytes:
             "image": _make_image(loop.targets),
             "image_at": IMAGE_AT,
             "module": _compile(loop.module),
-            "arena_bytes": loop.arena_bytes if loop.uses_arena else 0,
+            "arena_bytes": loop.arena_bytes,
             "frame": [name for name, *_ in Frame._fields_],
             "block": BLOCK,
             "records_max": RECORDS_MAX,

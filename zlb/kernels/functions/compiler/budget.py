@@ -32,6 +32,9 @@ class LoopStart(NamedTuple):
     unseen: int
 
 
+KERNEL_START = LoopStart(0, 0, 0)
+
+
 class Budget:
     """The spending of one pass over a kernel."""
 
@@ -56,7 +59,7 @@ class Budget:
         self.metered.append(range(start.registers + 1, self._code.size + 1))
         self.spend(str(min(work, BUDGET)))
 
-    def estimate(self, start: LoopStart = LoopStart(0, 0, 0)) -> int:
+    def estimate(self, start: LoopStart = KERNEL_START) -> int:
         """Return the work of the code since `start`, with both sides of each branch."""
         lines = (line for block in self._code.blocks[start.blocks :] for line in block.lines)
         return 1 + sum(map(_weigh, lines)) + self.unseen - start.unseen

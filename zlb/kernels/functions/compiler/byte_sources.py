@@ -11,10 +11,10 @@ WORD_BYTES = 4
 
 
 class Byte(NamedTuple):
-    """A byte of a register. The lowest has the index 0."""
+    """A byte of a register. The lowest has the place 0."""
 
     word: str
-    index: int
+    place: int
 
 
 class Nibble(NamedTuple):

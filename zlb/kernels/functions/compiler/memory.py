@@ -163,7 +163,10 @@ def read_array(flow: Flow, array: Value, index: str) -> Value:
         return Value(replace(kind, kinds=kind.kinds[1:], shape=kind.shape[1:]), (address, *array.parts[2:]))
     if isinstance(kind.item, Text):
         places = (_offset(flow, address, at) for at in range(0, kind.item_bits // 8, 4))
-        return Value(kind.item, tuple(flow.emit(f"load i32, ptr {place}, align {_align(flow, 32)}") for place in places))
+        return Value(
+            kind.item,
+            tuple(flow.emit(f"load i32, ptr {place}, align {_align(flow, 32)}") for place in places),
+        )
     if isinstance(kind.item, Float):
         return Value(kind.item, (flow.emit(f"load double, ptr {address}, align {_align(flow, WORD)}"),))
     stored = f"i{kind.item_bits}"

@@ -1,4 +1,4 @@
-"""Compiles a kernel's threads to PTX with LLVM. The CUDA driver translates that for its GPU, so no toolkit is needed."""
+"""Compiles a kernel's threads to PTX with LLVM. The CUDA driver translates that, so no toolkit is needed."""
 
 import re
 from typing import Any
@@ -8,12 +8,19 @@ from llvmlite import binding
 from zlb.kernels.functions.compiler.threads import ThreadModule
 from zlb.kernels.functions.gpu.hoisting import SplitRoutines
 from zlb.kernels.functions.native_loop import optimise
+from zlb.kernels.targets import compile_cache
 from zlb.kernels.targets.target import Target
 
 TRIPLE = "nvptx64-nvidia-cuda"
 PROCESSOR, VERSION = "sm_75", "+ptx63"
 """The oldest that the CUDA runtime uses. PTX runs on all later GPUs, whereas LLVM does not know the newest."""
 _MEMBER = re.compile(r"(%\S+) = (insertvalue|extractvalue) \{.*\} (%whole\S+|poison), (?:(i\d+ \S+), )?(\d+)")
+
+
+def load_ptx(module: ThreadModule, target: Target) -> str:
+    """Return the PTX from its file, or newly compiled."""
+    file = compile_cache.locate_file("kernel", target, f"{module}{target}", "ptx")
+    return compile_cache.load_file(file, lambda: compile_ptx(module, target).encode()).decode()
 
 
 def compile_ptx(module: ThreadModule, target: Target) -> str:

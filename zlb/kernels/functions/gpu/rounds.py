@@ -1,9 +1,16 @@
-"""Writes the rounds of a hash for a GPU's threads as LLVM IR, with the fused rotations and the pipes of the built-in loops."""
+"""Writes the rounds of a hash for a GPU as LLVM IR, with the fused rotations and the pipes of the built-in loops."""
 
 from collections.abc import Collection, Sequence
 
 from zlb.kernels.hashes.codegen.fused_rotations import FusedRotations
-from zlb.kernels.hashes.codegen.partial_evaluation import TERNARY, Lanes, PartialEvaluator, Step, Uniform, Word
+from zlb.kernels.hashes.codegen.partial_evaluation import (
+    TERNARY,
+    Lanes,
+    PartialEvaluator,
+    Step,
+    Uniform,
+    Word,
+)
 from zlb.kernels.hashes.functions.hash_function import HashFunction
 from zlb.kernels.targets import pipes
 from zlb.kernels.targets.target import Target
@@ -96,7 +103,9 @@ class RoundWriter(PartialEvaluator):
             case "rotr", 32:
                 return self._funnel(x, x, int(y))
             case "rotr", 64:
-                halves = [self._emit(f"trunc i64 {half} to i32") for half in (x, self._apply("lshr", x, "32"))]
+                halves = [
+                    self._emit(f"trunc i64 {half} to i32") for half in (x, self._apply("lshr", x, "32"))
+                ]
                 low, high = halves if int(y) < 32 else reversed(halves)
                 parts = self._funnel(high, low, int(y) % 32), self._funnel(low, high, int(y) % 32)
                 lower, upper = (self._emit(f"zext i32 {part} to i64") for part in parts)

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING
 
 from zlb.core import limits
 from zlb.core.capacity import Capacity
-from zlb.core.config import WorkerConfig
+from zlb.core.config import DeviceConfig, WorkerConfig
 from zlb.core.effects import Effect, Send
 from zlb.core.events import Notice, WorkBegan
 from zlb.core.ids import JobId, LeaseId, NodeId, RunId
@@ -293,6 +293,14 @@ class Worker(Core):
             self._start_runs(now)
         return self.flush()
 
+    def on_devices(self, now: int, devices: DeviceConfig) -> list[Effect]:
+        """Use these devices too. They are those of other machines, if the runs are calls."""
+        if devices != self.config.devices:
+            self._queue.change_devices(devices)
+            self.config = self._queue.config
+            self._start_runs(now)
+        return self.flush()
+
     def on_job_advert(self, now: int, message: JobAdvert) -> list[Effect]:
         """Ask a coordinator for leases if there is room."""
         job_id = JobId(message.job)
@@ -497,7 +505,7 @@ class Worker(Core):
         job = run.job
         if is_overdue:
             self._reporter.schedule(now, job)
-        if run.device and run.device not in self.devices.list_usable(job.kernel):
+        if run.device and run.device not in self.devices.list_usable(job.kernel, job):
             self._give_back(now, [job])  # its leases were sized for the device
             self._ask_at = now
         self._start_runs(now)
@@ -593,9 +601,6 @@ class Worker(Core):
         job.has_begun = True
         self.jobs_begun += 1
         self._emit(WorkBegan(job.id, job.coordinator))
-        devices = self.config.devices
-        if devices.models and job.kernel not in devices.kernels:
-            self._emit(Notice(f"kernel {job.kernel} runs on the CPU: devices run only the built-in hashes"))
 
     # -- helpers
 

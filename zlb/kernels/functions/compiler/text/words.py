@@ -65,7 +65,7 @@ def gather(flow: Flow, word: str) -> str:
         if isinstance(source, int):
             constant |= source << 8 * index
         else:
-            masks[source.word, 8 * (index - source.index)] |= 255 << 8 * index
+            masks[source.word, 8 * (index - source.place)] |= 255 << 8 * index
     parts = [
         chain(flow, origin, ("shl" if shift > 0 else "lshr", abs(shift)), ("and", mask))
         for (origin, shift), mask in masks.items()

@@ -1,0 +1,75 @@
+"""A user's kernel on one device, as a worker's runs see it. Threads of a peer, a local search and calls share it."""
+
+import threading
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from zlb.core.work import DeviceDeclined, DeviceLost, Hits, Searched, WorkFailed
+from zlb.drivers.devices.on_demand import OnDemandDevice
+from zlb.kernels.function_kernel import FunctionKernel
+from zlb.kernels.functions.gpu.orders import RangeAnswer, RangeOrder
+from zlb.kernels.functions.standard_modules import standard_imports
+from zlb.kernels.interface import Kernel
+
+if TYPE_CHECKING:
+    from zlb.kernels.functions.gpu.search import GpuSearch
+
+type KernelOutcome = Searched | DeviceDeclined | DeviceLost
+
+
+class _Unanswered(Exception):
+    """Carries the outcome of an order that has no answer through the search."""
+
+    def __init__(self, outcome: DeviceDeclined | DeviceLost) -> None:
+        self.outcome = outcome
+
+
+class DeviceKernelSearch:
+    """One search on one device. Several threads may use it."""
+
+    def __init__(self, kernel: Kernel, params: Mapping[str, object], device: OnDemandDevice) -> None:
+        self._kernel = kernel
+        self._params = params
+        self._device = device
+        self._translating = threading.Lock()
+        self._search: GpuSearch | None = None
+
+    def search(self, start: int, stop: int, stop_flag: bytearray, hits_max: int) -> KernelOutcome:
+        """Search the beginning of a range. An empty one only asks whether that could be done from `start` on.
+
+        Raise the kernel's exception.
+        """
+        kernel, info = self._kernel, self._device.info
+        if type(kernel) is not FunctionKernel:
+            return DeviceDeclined(f"zlb does not compile {kernel.name}, so it cannot run on a GPU")
+        if info.runtime != "cuda":
+            return DeviceDeclined(f"{info.name} ({info.model}) cannot run {kernel.name}, which needs CUDA")
+        with standard_imports():
+            from zlb.kernels.functions.gpu.search import GpuSearch, NotReady, Unfit
+
+        with self._translating:
+            search = self._search = self._search or GpuSearch(
+                kernel, kernel.read(self._params), info.target, self._ask
+            )
+        try:
+            if start == stop:
+                search.prepare(start, stop_flag)
+                return Searched(start, (), 0)
+            found, busy_ns, hindrance = search.search(start, stop, stop_flag, hits_max)
+        except NotReady:
+            return DeviceDeclined()
+        except Unfit as error:
+            return DeviceDeclined(str(error))
+        except _Unanswered as error:
+            return error.outcome
+        return Searched(found.stopped_at, Hits.of(found.hits), busy_ns, hindrance=hindrance)
+
+    def _ask(self, order: RangeOrder, stop_flag: Any) -> RangeAnswer:
+        match answer := self._device.ask(order, stop_flag):
+            case None:
+                raise _Unanswered(DeviceDeclined())
+            case WorkFailed(why):
+                raise _Unanswered(DeviceDeclined(f"zlb cannot compile {self._kernel.name} for a GPU: {why}"))
+            case DeviceLost():
+                raise _Unanswered(answer)
+        return answer
