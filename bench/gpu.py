@@ -109,18 +109,19 @@ def read_cpu_s(pids: Sequence[int]) -> float:
 
 
 @contextmanager
-def start_peer(device: str) -> Iterator[tuple[str, int]]:
-    """Yield its endpoint and its process id."""
-    command = [*ZLB, "peer", "--hash-on", device, "--listen", "tcp://127.0.0.1:*"]
+def start_peer(device: str | None) -> Iterator[tuple[str, int]]:
+    """Yield its endpoint and its process id. Without a device to hash on, it only lends its GPUs to functions."""
+    command = [*ZLB, "peer", "--hash-on", device or "cpu", "--listen", "tcp://127.0.0.1:*"]
+    sign = f"/s on {device}" if device else "lends the GPUs"
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as peer:
         assert peer.stdout is not None
         try:
             printed = ""
-            while f"/s on {device}" not in printed:
+            while sign not in printed:
                 line = peer.stdout.readline()
                 printed += line
                 if not line or " failed: " in line:
-                    raise click.ClickException(f"the peer does not hash on {device}: {printed[-300:]!a}")
+                    raise click.ClickException(f"the peer does not use the GPU: {printed[-300:]!a}")
             yield re.findall(r"listening on ([^\s,]+)", printed)[0], peer.pid
         finally:
             peer.terminate()

@@ -33,7 +33,6 @@ from support import (
     own_text_puzzles,
 )
 
-WITH_TWINS = ("java_random", "splitmix64", "fnv32", "fermat", "collatz", "crc32_table", "xorshift32")
 FAST_IN_NUMBA = (
     "collatz",
     "trial_division",
@@ -79,7 +78,7 @@ def compare_with_c(seconds: float) -> dict[str, float]:
     subprocess.run(["gcc", *flags, SCRIPT.with_suffix(".c"), "-o", "twins.so"], check=True)
     library = ctypes.CDLL(os.path.abspath("twins.so"))
     figures = {}
-    for name in WITH_TWINS:
+    for name in own_puzzles.WITH_TWINS:
         in_c, in_numba = getattr(library, name), getattr(own_puzzles_numba, name)
         in_c.argtypes = [ctypes.c_uint64]
         ours = run_puzzle(CHECKOUT, name, seconds)
@@ -90,7 +89,7 @@ def compare_with_c(seconds: float) -> dict[str, float]:
         figures[f"{name}: zlb / C"] = ours["rate"] / c_rate
         figures[f"{name}: numba / C"] = own_puzzles.measure_rate(in_numba, seconds)[0] / c_rate
     for rival in ("zlb", "numba"):
-        shares = [figures[f"{name}: {rival} / C"] for name in WITH_TWINS]
+        shares = [figures[f"{name}: {rival} / C"] for name in own_puzzles.WITH_TWINS]
         figures[f"geometric mean: {rival} / C"] = statistics.geometric_mean(shares)
     return figures
 
@@ -126,7 +125,7 @@ def measure_text_on_peers(seconds: float) -> dict[str, float]:
 
 def compare_with_release(release: Path, seconds: float) -> dict[str, float]:
     figures = {}
-    for name in dict.fromkeys((*WITH_TWINS, *FAST_IN_NUMBA, *TEXT_IN_NUMBA)):
+    for name in dict.fromkeys((*own_puzzles.WITH_TWINS, *FAST_IN_NUMBA, *TEXT_IN_NUMBA)):
         now, then = (run_puzzle(checkout, name, seconds)["rate"] for checkout in (CHECKOUT, release))
         figures[f"{name}: rate / the release's"] = now / then
     return figures
@@ -134,7 +133,7 @@ def compare_with_release(release: Path, seconds: float) -> dict[str, float]:
 
 def measure_start(release: Path | None) -> dict[str, float]:
     """Time `prepare` and the first integer, including the import of the compiler."""
-    slowest_s = max(run_puzzle(CHECKOUT, name, 0)["start_s"] for name in WITH_TWINS)
+    slowest_s = max(run_puzzle(CHECKOUT, name, 0)["start_s"] for name in own_puzzles.WITH_TWINS)
     figures = {"compiling, the slowest of seven: s": slowest_s}
     figures["from the cache: s"] = run_puzzle(CHECKOUT, "collatz", 0)["start_s"]
     if release is not None:

@@ -17,6 +17,8 @@ import zlb
 
 MASK = 2**64 - 1
 CRC_TABLE = np.array([zlib.crc32(bytes([byte]), 0xFFFFFFFF) ^ 0xFFFFFFFF for byte in range(256)], np.uint32)
+WITH_TWINS = ("java_random", "splitmix64", "fnv32", "fermat", "collatz", "crc32_table", "xorshift32")
+"""Those of `own_puzzles.c`."""
 WARM_UP_S = 0.5
 """A search widens its arithmetic within this time."""
 

@@ -20,6 +20,7 @@ LOOP_MIN = 100
 """No hash takes fewer instructions. Shorter loops compare digests or convert digits."""
 INTEGER_PIPE = "LOP3", "PLOP3", "SHF", "IADD3", "LEA", "PRMT", "ISETP", "SEL", "MOV", "IMNMX", "VIMNMX"
 MULTIPLY_PIPE = "IMAD", "VIADD"
+ATOMICS = "ATOMG", "ATOM", "RED", "REDG"
 TWO_SLOTS = "IMAD.HI", "IMAD.WIDE"
 
 
@@ -39,6 +40,22 @@ class Counts(NamedTuple):
         return max(self.integer, self.multiply, self.instructions / 2)
 
 
+class Cycle(NamedTuple):
+    """A path around a loop, and two facts of its whole kernel."""
+
+    opcodes: list[str]
+    registers: int
+    has_spills: bool
+
+    def count_each(self, integers: int) -> Counts:
+        operations = [opcode.partition(".")[0] for opcode in self.opcodes]
+        multiply = sum(operation in MULTIPLY_PIPE for operation in operations)
+        multiply += sum(opcode.startswith(TWO_SLOTS) for opcode in self.opcodes)
+        integer = sum(operation in INTEGER_PIPE for operation in operations)
+        shares = (slots / integers for slots in (integer, multiply, len(operations)))
+        return Counts(*shares, self.registers, self.has_spills)
+
+
 class _Instruction(NamedTuple):
     opcode: str
     target: str
@@ -48,10 +65,19 @@ class _Instruction(NamedTuple):
 
 
 def count_loop(cubin: bytes, kernel: str, hashes: int, inner_passes: int = 1) -> Counts:
-    """Count the shortest cycle that can hold the `hashes` of one iteration: a hit only adds to the path.
+    """Count the shortest cycle that can hold the `hashes` of one iteration.
 
     With `inner_passes`, that cycle is a loop over rounds within the next longer one.
     """
+    cycles = list_cycles(cubin, kernel)
+    loop, *longer = (cycle for cycle in cycles if len(cycle.opcodes) >= LOOP_MIN * hashes)
+    if inner_passes > 1:
+        loop = loop._replace(opcodes=longer[0].opcodes + (inner_passes - 1) * loop.opcodes)
+    return loop.count_each(hashes)
+
+
+def list_cycles(cubin: bytes, kernel: str) -> list[Cycle]:
+    """Return the shortest path around each loop that reports no hit, the shortest first."""
     listing = _disassemble(cubin).partition(f"\n.text.{kernel}:")[2].partition("//-----")[0]
     labels: dict[str, int] = {}
     code: list[_Instruction] = []
@@ -62,34 +88,38 @@ def count_loop(cubin: bytes, kernel: str, hashes: int, inner_passes: int = 1) ->
             predicate, opcode, operation, operands = found.groups()
             is_conditional = bool(predicate) or (operation == "BRA" and "," in operands)
             target = re.findall(r"\.L\w+", operands)[0] if operation == "BRA" else ""
-            code.append(
-                _Instruction(opcode, target, is_conditional or operation not in ("BRA", "EXIT", "RET"))
-            )
-    cycles = [
+            continues = is_conditional or operation not in ("BRA", "EXIT", "RET")
+            code.append(_Instruction(opcode, target, continues and operation not in ATOMICS))
+    paths = [
         _find_path(code, labels, labels[instruction.target], at)
         for at, instruction in enumerate(code)
-        if instruction.target and labels[instruction.target] <= at
+        if instruction.target and labels[instruction.target] < at
     ]
-    loop, *longer = sorted((cycle for cycle in cycles if len(cycle) >= LOOP_MIN * hashes), key=len)
-    if inner_passes > 1:
-        loop = longer[0] + (inner_passes - 1) * loop
-    operations = [opcode.partition(".")[0] for opcode in loop]
-    multiply = sum(operation in MULTIPLY_PIPE for operation in operations)
-    multiply += sum(opcode.startswith(TWO_SLOTS) for opcode in loop)
-    return Counts(
-        integer=sum(operation in INTEGER_PIPE for operation in operations) / hashes,
-        multiply=multiply / hashes,
-        instructions=len(loop) / hashes,
-        registers=1 + max(map(int, re.findall(r"\bR(\d+)", listing))),
-        has_spills=any(instruction.opcode.startswith("STL") for instruction in code),
-    )
+    registers = 1 + max(map(int, re.findall(r"\bR(\d+)", listing)))
+    has_spills = any(instruction.opcode.startswith("STL") for instruction in code)
+    return [Cycle(path, registers, has_spills) for path in sorted(filter(None, paths), key=len)]
+
+
+def assemble(ptx: str, capability: int) -> bytes:
+    """Return the cubin that a driver would make of this PTX."""
+    with tempfile.TemporaryDirectory() as folder:
+        source, cubin = Path(folder, "search.ptx"), Path(folder, "search.cubin")
+        source.write_text(ptx)
+        program = _find_program("ptxas", "nvidia-cuda-nvcc")
+        subprocess.run([program, f"--gpu-name=sm_{capability}", source, "-o", cubin], check=True)
+        return cubin.read_bytes()
+
+
+def _find_program(name: str, package: str) -> Path | str:
+    in_wheel = next(Path(sysconfig.get_path("purelib")).glob(f"nvidia/*/bin/{name}"), None)
+    program = in_wheel or shutil.which(name)
+    if program is None:
+        raise click.UsageError(f"{name} was not found: install {package} from PyPI")
+    return program
 
 
 def _disassemble(cubin: bytes) -> str:
-    in_wheel = next(Path(sysconfig.get_path("purelib")).glob("nvidia/*/bin/nvdisasm"), None)
-    program = in_wheel or shutil.which("nvdisasm")
-    if program is None:
-        raise click.UsageError("nvdisasm was not found: install nvidia-cuda-nvdisasm from PyPI")
+    program = _find_program("nvdisasm", "nvidia-cuda-nvdisasm")
     with tempfile.NamedTemporaryFile(suffix=".cubin") as file:
         file.write(cubin)
         file.flush()

@@ -67,8 +67,12 @@ class State:
     def _work(self):
         while True:
             task = self.stream.get()
-            if not self.sticky_error:
-                task()
+            try:
+                if not self.sticky_error:
+                    task()
+            except Exception:  # noqa: BLE001 - the stream would otherwise seem to hang
+                traceback.print_exc()
+                self.sticky_error = UNKNOWN
             self.stream.task_done()
 
 

@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from zlb.core.timers import NEVER
+from zlb.drivers.system.process_trees import find_guard
 from zlb.drivers.system.process_usage import list_group, list_processes
 
 if TYPE_CHECKING:
@@ -29,14 +30,13 @@ def has_foreign_helpers(worker: int) -> bool:
 
     from zlb.drivers.devices.messages import CHILD_MODULE
 
-    for process in find_helpers(worker):
-        with suppress(psutil.NoSuchProcess):
-            try:
-                if CHILD_MODULE not in process.cmdline():
-                    return True
-            except psutil.AccessDenied:
-                return True
-    return False
+    helpers = {process.pid: process for process in find_helpers(worker)}
+    for process in list(helpers.values()):
+        with suppress(psutil.Error, ProcessLookupError):  # it has ended, or is another user's
+            if CHILD_MODULE in process.cmdline():
+                helpers.pop(process.pid)
+                helpers.pop(find_guard(process.pid), None)
+    return bool(helpers)
 
 
 def kill_helpers(worker: int) -> set[Process]:

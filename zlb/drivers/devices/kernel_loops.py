@@ -7,6 +7,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from zlb.kernels import KernelError
 from zlb.kernels.functions.gpu.launches import KernelLoop, KernelRun
 from zlb.kernels.functions.gpu.orders import RangeAnswer, RangeOrder
+from zlb.kernels.functions.loop_choice import describe_failure
 from zlb.kernels.targets.target import Target
 
 LOOPS_MAX = 16
@@ -23,7 +24,7 @@ class KernelLoops:
         """By their keys. The one that was last used is last."""
 
     def make_run(self, order: RangeOrder) -> KernelRun | RangeAnswer:
-        """Return the answer if the order cannot run yet. Raise `KernelError` if its kernel cannot be compiled."""
+        """Return the answer if the order cannot run yet. Raise `KernelError` with what cannot be compiled."""
         if order.key not in self._loops:
             if not order.translation:
                 return RangeAnswer("unknown")
@@ -35,7 +36,7 @@ class KernelLoops:
         if not loop.done():
             return RangeAnswer("compiling")
         if error := loop.exception():
-            raise KernelError(str(error)) from error
+            raise KernelError(describe_failure(error)) from error
         return KernelRun(loop.result(), order.start, order.stop, order.hits_max)
 
     def _compile(self, translation: bytes) -> KernelLoop:

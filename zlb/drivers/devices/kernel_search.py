@@ -2,13 +2,14 @@
 
 import threading
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from zlb.core.work import DeviceDeclined, DeviceLost, Hits, Searched, WorkFailed
 from zlb.drivers.devices.on_demand import OnDemandDevice
 from zlb.kernels.function_kernel import FunctionKernel
 from zlb.kernels.functions.gpu.orders import RangeAnswer, RangeOrder
 from zlb.kernels.functions.standard_modules import standard_imports
+from zlb.kernels.functions.user_function import name_place
 from zlb.kernels.interface import Kernel
 
 if TYPE_CHECKING:
@@ -69,7 +70,8 @@ class DeviceKernelSearch:
             case None:
                 raise _Unanswered(DeviceDeclined())
             case WorkFailed(why):
-                raise _Unanswered(DeviceDeclined(f"zlb cannot compile {self._kernel.name} for a GPU: {why}"))
+                place = name_place(*cast(FunctionKernel, self._kernel).place)
+                raise _Unanswered(DeviceDeclined(f"{place}: zlb cannot compile {why} for a GPU"))
             case DeviceLost():
                 raise _Unanswered(answer)
         return answer

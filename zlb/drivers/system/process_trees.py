@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
@@ -45,6 +46,11 @@ class ProcessTree:
         else:
             self._guard.send_signal(signal.SIGCONT)  # the group is stopped if a member has read the terminal
             self._guard.communicate()
+
+
+def find_guard(pid: int) -> int:
+    """Return the id of the shell that guards a member of a `ProcessTree`; 0 on Windows, which needs none."""
+    return 0 if sys.platform == "win32" else os.getpgid(pid)
 
 
 def find_descendants(pid: int) -> Callable[[], None]:

@@ -15,6 +15,7 @@ docs/internals/compiler.md follows one kernel through it. From the bottom up:
 
     values.py        the types that are inferred, and how two of them join
     code.py          basic blocks and instructions as text; giving up
+    opaque.py        keeps a GPU's words at 32 bits
     plans.py         what a search asks for: widths, text, lanes
     registry.py      which function translates which built-in one
     routines.py      the rounds of hashes, as functions of their own; sha_routines.py uses the SHA instructions

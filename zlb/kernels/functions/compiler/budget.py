@@ -17,6 +17,9 @@ LEFT = "%budget"
 """The stack slot with what is left."""
 BUDGET = 1 << 22
 """One thread of an otherwise idle GPU needs about 20 ms for so many instructions."""
+ROLLED = "!2"
+ROLLED_METADATA = f'{ROLLED} = distinct !{{{ROLLED}, !{{!"llvm.loop.unroll.disable"}}}}'
+"""For the loops that spend. LLVM would take the budget for their length, and unroll them without gain."""
 SHORT_LOOP_MAX = 1 << 16
 SLOW_OPERATIONS = {"@divide_pair": 400, "@llvm.sqrt": 100, "fdiv": 100, "udiv": 64, "double": 16}
 """Their instructions, or as many as take the same time: most GPUs have few units for doubles."""
@@ -50,14 +53,15 @@ class Budget:
         """Call it when the loop's head is the newest block."""
         return LoopStart(len(self._code.blocks) - 1, self._code.size, self.unseen)
 
-    def end_loop(self, start: LoopStart, iterations_max: int | None) -> None:
-        """Call it just before the jump back to the head."""
+    def end_loop(self, start: LoopStart, iterations_max: int | None) -> bool:
+        """Call it just before the jump back to the head. Return whether the loop spends."""
         work = self.estimate(start)
         if iterations_max is not None and work * iterations_max <= SHORT_LOOP_MAX:
             self.unseen += work * max(iterations_max - 1, 0)
-            return
+            return False
         self.metered.append(range(start.registers + 1, self._code.size + 1))
         self.spend(str(min(work, BUDGET)))
+        return True
 
     def estimate(self, start: LoopStart = KERNEL_START) -> int:
         """Return the work of the code since `start`, with both sides of each branch."""

@@ -5,9 +5,8 @@ indices of the tables that it reads, and a word of each digest. A range's *check
 the integers that are given up. It is the same on every target, so native code can repeat a part of a browser's slice.
 It does depend on the plan.
 
-A GPU may err, but does not cheat, and each instruction counts. So its checksum is the plain sum of the traces of those
-integers whose result is 0. A digest counts only where it is compared, and what is left of the budget stands for all
-comparisons within long loops.
+A GPU may err, but does not cheat, and each instruction counts. So its checksum is the plain sum of the traces, and those
+have only comparisons. What is left of the budget stands for all comparisons within long loops.
 
 A value that LLVM may treat as poison would differ between targets, and get an honest browser banned. So a comparison
 counts only if its result is certainly used: not in an arm of `select`, and not if it was moved before its branch.
@@ -53,7 +52,7 @@ def add_trace(flow: Flow) -> None:
         old, block.lines, flow.block = block.lines, [], block
         added: set[str] = set()
         for line in old:
-            if has_long_loops and line.startswith("ret "):
+            if has_long_loops and line.startswith("ret ") and not line.startswith("ret i64 -"):
                 _add(flow, "i32", flow.emit(f"load i32, ptr {LEFT}"))
             block.lines.append(line)
             if line in flow.speculated or line.partition(" ")[0] in untraced:
@@ -68,7 +67,6 @@ def add_trace(flow: Flow) -> None:
 def write_sum(plan: Plan, lanes: int) -> Sum:
     if not plan.has_checksum:
         return Sum()
-    is_plain = not plan.target.proves_work
     words, mask = ("i64", "i1") if lanes == 1 else (f"<{lanes} x i64>", f"<{lanes} x i1>")
     reset = f"store {words} zeroinitializer, ptr {TRACE}"
     begin = [
@@ -79,8 +77,8 @@ def write_sum(plan: Plan, lanes: int) -> Sum:
     ]
     add = [
         f"%traced = load {words}, ptr {TRACE}",
-        f"%mixed = xor {words} %traced, {'0' if is_plain else '%n'}",
-        f"%is.done = icmp {'eq' if is_plain else 'sge'} {words} %result, zeroinitializer",
+        f"%mixed = xor {words} %traced, {'%n' if plan.target.proves_work else '0'}",
+        f"%is.done = icmp sge {words} %result, zeroinitializer",
         f"%counts = select {mask} {'true' if lanes == 1 else '%active'}, {mask} %is.done, {mask} zeroinitializer",
         f"%term = select {mask} %counts, {words} %mixed, {words} zeroinitializer",
         f"%sum.old = load {words}, ptr %sum",
@@ -132,7 +130,9 @@ def _list_traced(
     name, _, text = line.partition(" = ")
     if name in deciding and (found := COMPARISON.match(text)):
         return [(found[1], found[2]), (found[1], found[3])]
-    if flow.findings.plan.target.proves_work and (found := FIRST_WORD.fullmatch(text)):
+    if not flow.findings.plan.target.proves_work:
+        return []
+    if found := FIRST_WORD.fullmatch(text):
         is_digest = any(f" {routine}(" in definitions[found[2]] for routine in flow.routines.values())
         return [(found[1], name)] if is_digest else []
     if (found := LOAD.match(text)) and (index := INDEX.match(definitions[found[1]])):

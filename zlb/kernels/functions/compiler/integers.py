@@ -5,7 +5,7 @@ from __future__ import annotations
 import operator
 from dataclasses import replace
 
-from zlb.kernels.functions.compiler import library
+from zlb.kernels.functions.compiler import library, opaque
 from zlb.kernels.functions.compiler.code import FALSE, TRUE, Cause
 from zlb.kernels.functions.compiler.flow import Flow, read_cut
 from zlb.kernels.functions.compiler.registry import translates
@@ -97,6 +97,7 @@ def negate(flow: Flow, a: Value) -> Value:
 def combine_bits(flow: Flow, name: str, a: Value, b: Value) -> Value:
     """Return the result of "and", "or" or "xor"."""
     if name == "and":
+        a, b = _keep_low_word(flow, a, b), _keep_low_word(flow, b, a)
         for value, mask in ((a, b), (b, a)):
             is_mask = mask.bounds.lo >= 0 and not mask.bounds.origins
             if is_mask and value.bounds.origins and mask.bounds.hi.bit_length() <= value.bounds.valid:
@@ -197,6 +198,18 @@ def narrow_bits(flow: Flow, bits: str, width: int, result: Int) -> Value:
     if width > result.width:
         bits = flow.emit(f"trunc i{width} {bits} to i{result.width}")
     return Value(result, (bits,))
+
+
+def _keep_low_word(flow: Flow, value: Value, mask: Value) -> Value:
+    """On a GPU, return only 32 bits of a longer value if the mask needs no more. LLVM then computes only those."""
+    bounds = value.bounds
+    is_longer = count_bits(bounds.lo, bounds.hi) > 32 and bounds.lo < bounds.hi
+    is_short_mask = 0 <= mask.bounds.lo <= mask.bounds.hi < 2**32 and not mask.bounds.origins
+    is_known = not bounds.origins or bounds.valid >= 32
+    if not (flow.findings.plan.target.runs_threads and is_longer and is_short_mask and is_known):
+        return value
+    word = opaque.hide(flow, flow.resize(value, 32))
+    return Value(Int(0, 2**32 - 1), (flow.emit(f"zext i32 {word} to i64"),))
 
 
 def _choose_range(flow: Flow, is_natural: bool, *operands: Value) -> tuple[int, int, int]:

@@ -8,11 +8,12 @@ A thread reports only which integers have a result other than 0. The host then c
 as native code, its *twin*. One *sampled* thread of each launch also reports its checksum, for the twin to repeat.
 """
 
+import re
 from typing import NamedTuple
 
 from zlb.kernels.devices.interface import KERNEL_NAME, RECORDS_MAX
-from zlb.kernels.functions.compiler import division
-from zlb.kernels.functions.compiler.budget import BUDGET
+from zlb.kernels.functions.compiler import division, opaque
+from zlb.kernels.functions.compiler.budget import BUDGET, ROLLED_METADATA
 from zlb.kernels.functions.compiler.flow import UNROLLING, Flow
 from zlb.kernels.functions.compiler.routines import Routine
 
@@ -20,7 +21,7 @@ CHECKSUM_MARK = 1 << 63
 """Set in the record that has the sampled thread's checksum. No integer is so large."""
 THREAD_BUDGET = 4 * BUDGET
 """A thread whose integers have spent so much together ends its launch, which the host then repeats in halves."""
-UNROLLED_WORK_MAX = 300
+UNROLLED_WORK_MAX, UNROLLED_COLUMNS = 300, 4
 """The loop over the columns of a cheaper kernel is unrolled. Its own three instructions would be noticed."""
 
 ENTRY = """
@@ -58,9 +59,10 @@ begin:
   %low.end = trunc i64 %end.offset to i32
   br label %test
 test:
-  %n.low = phi i32 [%low.first, %begin], [%low.next, %next]
+  %column = phi i32 [%low.first, %begin], [%low.next, %next]
   %sum = phi i32 [0, %begin], [%sum.next, %next]
   %spent = phi i32 [0, %begin], [%spent.next, %next]
+  %n.low = call i32 @opaque(i32 %column)
   %is.in.row = icmp ult i32 %n.low, {row_size}
   call void @llvm.assume(i1 %is.in.row)
   %low.wide = zext i32 %n.low to i64
@@ -68,16 +70,11 @@ test:
   store i32 {budget}, ptr %budget
   store i64 0, ptr %trace
   %result = call i64 @test(i64 %n, i64 %n.high, i32 %n.low, ptr %budget,
-    ptr %addresses, ptr %arena, i64 {arena_bytes}, ptr %trace)
+    ptr %addresses, ptr %arena, i64 {arena_bytes}, ptr %trace, ptr %found)
   %is.quiet = icmp eq i64 %result, 0
   br i1 %is.quiet, label %count, label %report, !prof !{{!"branch_weights", i32 2000, i32 1}}
 report:
-  ; Given %n, LLVM would count it up in 64 bits for each integer.
-  %column = call i32 asm "mov.u32 $0, $1;", "=r,r"(i32 %n.low) nounwind willreturn memory(none)
-  %column.wide = zext i32 %column to i64
-  %integer = add i64 %row, %column.wide
-  call void @record(ptr %found, i64 %integer)
-  store i64 0, ptr %trace
+  call void @record(ptr %found, i64 %n)
   br label %count
 count:
   %traced = load i64, ptr %trace
@@ -89,7 +86,7 @@ count:
   %is.late = icmp ugt i32 %spent.next, {thread_budget}
   br i1 %is.late, label %abandon, label %next, !prof !{{!"branch_weights", i32 1, i32 2000}}
 next:
-  %low.next = add nuw nsw i32 %n.low, 1
+  %low.next = add nuw nsw i32 %column, 1
   %goes.on = icmp ult i32 %low.next, %low.end
   br i1 %goes.on, label %test, label %done, !llvm.loop !1
 abandon:
@@ -121,12 +118,16 @@ return:
 }}
 
 define internal i64 @test(i64 range(i64 0, -9223372036854775808) %n, i64 %n.high, i32 %n.low, ptr %budget,
-    ptr %addresses, ptr %arena, i64 %arena_bytes, ptr %trace) alwaysinline "no-builtins" {{
+    ptr %addresses, ptr %arena, i64 %arena_bytes, ptr %trace, ptr %found) alwaysinline "no-builtins" {{
 entry:
   %used = alloca i64
   store i64 0, ptr %used
   br label %b0
 {body}
+give.up: ; The twin finds the reason. Returning it would keep registers busy in each loop.
+  call void @record(ptr %found, i64 %n)
+  store i64 0, ptr %trace
+  ret i64 0
 }}
 """
 TABLE_STORE = """
@@ -152,7 +153,10 @@ def assemble_threads(flow: Flow, arena_bytes: int) -> ThreadModule:
     tables = range(len(flow.addresses))
     arena_bytes = arena_bytes if flow.uses_arena else 0
     work = BUDGET if flow.budget.is_spent else flow.budget.estimate()
-    is_unrolled = work <= UNROLLED_WORK_MAX
+    unrolling = '!"llvm.loop.unroll.disable"'
+    if work <= UNROLLED_WORK_MAX:
+        unrolling = f'!"llvm.loop.unroll.count", i32 {UNROLLED_COLUMNS}'
+    body = flow.format_body().replace(f", !llvm.loop {UNROLLING}", "")
     entry = ENTRY.format(
         name=KERNEL_NAME,
         table_parameters="".join(f"ptr noalias readonly %table.{at}, " for at in tables),
@@ -166,9 +170,11 @@ def assemble_threads(flow: Flow, arena_bytes: int) -> ThreadModule:
         budget=BUDGET,
         thread_budget=THREAD_BUDGET,
         checksum_mark=CHECKSUM_MARK,
-        unrolling='!"llvm.loop.unroll.count", i32 4' if is_unrolled else '!"llvm.loop.unroll.disable"',
-        body=flow.format_body().replace(f", !llvm.loop {UNROLLING}", ""),
+        unrolling=unrolling,
+        body=re.sub(r"ret i64 -\d+", "br label %give.up", body),
     )
     declarations = [routine.declare(name, 1) for routine, name in flow.routines.items()]
-    text = "\n".join([entry, division.PORTABLE_PAIR_DIVISION, *declarations])
+    text = "\n".join(
+        [entry, ROLLED_METADATA, opaque.FOR_THREADS, division.PORTABLE_PAIR_DIVISION, *declarations]
+    )
     return ThreadModule(text, tuple(flow.routines.items()), flow.row_size, arena_bytes, work)

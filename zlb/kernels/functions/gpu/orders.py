@@ -9,7 +9,7 @@ class RangeOrder(Struct, frozen=True):
     """An order to test [start, stop) with one translation. If the range is empty, that is only compiled."""
 
     key: str
-    """A digest of the translation and its tables."""
+    """Names the translation with its tables."""
     start: int
     stop: int
     hits_max: int

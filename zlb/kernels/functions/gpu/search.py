@@ -4,9 +4,9 @@ Nothing here waits for a compiler. If the code for a range is not ready, the sea
 can take that range, and a later call asks again.
 """
 
-import hashlib
 import pickle
 import threading
+import uuid
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -69,9 +69,9 @@ class GpuLoop:
         twin = program.format_module(IS_X86)
         threads = assemble_threads(program.flow, arena_bytes)
         tables = [np.asarray(table) for table in program.flow.addresses]
-        self._translation = pickle.dumps(Translation(name, threads, twin._replace(reasons=()), tables))
-        self._key = hashlib.sha256(self._translation).hexdigest()
-        self._reasons = twin.reasons
+        self.translation = Translation(name, threads, twin._replace(reasons=()), tables)
+        self.reasons = twin.reasons
+        self._key = uuid.uuid4().hex
         self._ask = ask
 
     def open(self, stop_flag: Any) -> tuple[Runner, Callable[[], None]]:
@@ -81,11 +81,13 @@ class GpuLoop:
             order = RangeOrder(self._key, start, stop, hits_max)
             answer = self._ask(order, stop_flag)
             if answer.state == "unknown":
-                answer = self._ask(replace_fields(order, translation=self._translation), stop_flag)
+                answer = self._ask(
+                    replace_fields(order, translation=pickle.dumps(self.translation)), stop_flag
+                )
             if answer.state != "tested":
                 raise NotReady
             busy_ns = max(answer.device_ns, answer.twin_ns)
-            found = answer.stopped_at, answer.integers, answer.results, self._reasons
+            found = answer.stopped_at, answer.integers, answer.results, self.reasons
             return Batch(*found, compiled_ns=busy_ns, twin_ns=answer.twin_ns)
 
         return run, lambda: None
