@@ -52,8 +52,10 @@ class Cycle(NamedTuple):
         multiply = sum(operation in MULTIPLY_PIPE for operation in operations)
         multiply += sum(opcode.startswith(TWO_SLOTS) for opcode in self.opcodes)
         integer = sum(operation in INTEGER_PIPE for operation in operations)
-        shares = (slots / integers for slots in (integer, multiply, len(operations)))
-        return Counts(*shares, self.registers, self.has_spills)
+        total = len(operations)
+        return Counts(
+            integer / integers, multiply / integers, total / integers, self.registers, self.has_spills
+        )
 
 
 class _Instruction(NamedTuple):

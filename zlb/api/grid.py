@@ -640,13 +640,13 @@ class Grid(Executor):
             return self._allow_retry(start_job(request, Job))
         from zlb.calls.packing.kernel_snapshots import take_snapshot
         from zlb.search.kernel_order import keep_order
+        from zlb.search.kernel_route import Origin
 
         assert request.kernel is not None
         request = keep_order(adopt_snapshot(request, take_snapshot(request.kernel)))
         request = request._replace(open_calls=partial(self._open_kernel_calls, rules))
-        return self._allow_retry(
-            start_job(request, Job) if isinstance(kernel, str) else start_kernel_job(request)
-        )
+        origin = Origin.NAME if isinstance(kernel, str) else Origin.OBJECT
+        return self._allow_retry(start_kernel_job(request, origin))
 
     def _search_detached(self, request: SearchRequest, options: Options, is_by_name: bool) -> Job:
         from zlb.api.kernel_machines import open_grid_submission

@@ -7,10 +7,12 @@ from functools import cache
 from msgspec import Struct
 
 from zlb.core.errors import ZlbError
+from zlb.core.limits import SECOND
 from zlb.core.work import DeviceDeclined, DeviceLost, Searched
 from zlb.drivers.devices.choice import choose_devices
 from zlb.drivers.devices.kernel_search import DeviceKernelSearch
 from zlb.drivers.devices.on_demand import OnDemandDevice
+from zlb.drivers.devices.rate_notes import write_note
 from zlb.kernels.copies.kernel_copy import LoadedCopy
 
 SEARCHES_MAX = 4
@@ -57,6 +59,9 @@ def search_slice(
         return GpuReport(lost=outcome)
     if isinstance(outcome, DeviceDeclined):
         return GpuReport(declined=outcome)
+    if outcome.busy_ns:
+        per_s = (outcome.stopped_at - integers.start) * SECOND / outcome.busy_ns
+        write_note(device.info.model, loaded.kernel.name, per_s)
     return GpuReport(searched=outcome._replace(hits=tuple(outcome.hits)))
 
 

@@ -23,6 +23,7 @@ from zlb.core.labels import list_name_labels, read_labels
 from zlb.core.limits import DEVICES_MAX, REQUEST_STOP_NS, SHUTDOWN_NS_MAX
 from zlb.core.work import TASK_FAMILY
 from zlb.drivers.bus.bus import Bus
+from zlb.drivers.devices.rate_notes import read_notes
 from zlb.drivers.fault_injection import VARIABLE as CHEAT_VARIABLE
 from zlb.drivers.lending import DEFAULT_LENDING, LendingPolicy
 from zlb.drivers.reactor import Reactor
@@ -166,6 +167,7 @@ def make_peer_reactor(
             find_version=find_version,
             compare_versions=explain_other_version,
             read_usage=UsageMeter().read,
+            read_gpu_searches=partial(read_notes, gpus.names),
             device_probes=make_device_probes(devices),
             has_tasks=bool(task_modules),
         ),

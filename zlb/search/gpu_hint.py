@@ -3,9 +3,10 @@
 import logging
 import threading
 
-from zlb.core.events import Event, JobProgress
+from zlb.core.events import Event, JobProgress, JobWarning
 from zlb.core.limits import SECOND
 from zlb.core.work import StopRule
+from zlb.kernels.function_kernel import FunctionKernel
 from zlb.search.request import SearchRequest
 
 LONG_S = 60
@@ -14,15 +15,21 @@ RATE_KNOWN_NS = 3 * SECOND
 
 
 class GpuHint:
-    """Watches the events of a hash search that runs on this machine's CPU only by default. It says one line at most."""
+    """Watches the events of a search that runs on this machine's CPU only by default. It says one line at most."""
 
     def __init__(self, request: SearchRequest) -> None:
         self._request = request
         target = request.target
         is_local = not target.endpoints and target.engine is None
-        self._is_due = bool(target.gpu_option) and is_local and request.hashes
+        self._is_due = (
+            bool(target.gpu_option)
+            and is_local
+            and (request.hashes or isinstance(request.kernel, FunctionKernel))
+        )
 
     def on_event(self, event: Event) -> None:
+        if isinstance(event, JobWarning):  # such as that Python computes the kernel
+            self._is_due = False
         if not (self._is_due and isinstance(event, JobProgress)):
             return
         if event.elapsed_ns >= RATE_KNOWN_NS and self._estimate_s(event) > LONG_S:

@@ -1,10 +1,16 @@
-"""Decides whether a kernel that the program holds is named to its machines, or sent to them.
+"""Decides where a user's kernel runs: here, on machines that know it by name, or on machines to which it is sent.
 
 A search by name runs as leases, also on volunteers and at trackers, so a kernel is sent only where that cannot work:
 
-    this machine    neither: see `kernel_runs.py`
-    an engine       by name if it is installed here, else sent
-    peers           by name if one has the same version. With trackers none may have another, as it might coordinate.
+    the user has given   and the target is   so it is
+    anything             this machine        run here: see `kernel_runs.py`
+    a name               any other           named
+    a file               any other           sent
+    the kernel itself    an engine           named if it is installed here, else sent
+    the kernel itself    peers               named if one has the same version, else sent. With trackers none may have
+                                             another version, as it might coordinate.
+
+A detached search is the same, except that a keeper holds the kernel that it sends: see `zlb.sent.held`.
 
 An engine's workers are not asked, and peers may not answer in time. If a search by name then fails because its machines
 lack that version, the kernel is sent after all.
@@ -14,6 +20,7 @@ from __future__ import annotations
 
 import random
 import time
+from enum import Enum, auto
 
 from zlb.core.config import Method
 from zlb.core.events import JobEnded
@@ -28,18 +35,28 @@ ENDS_WITH_PROGRAM = (
 )
 
 
-def must_send(request: SearchRequest) -> bool:
-    """Return whether a search by name cannot work. This asks the peers. Raise `ZlbError` if no tracker answers."""
-    from zlb.kernels.versions import explain_unnameable
+class Origin(Enum):
+    """How the user has given a kernel."""
 
+    NAME = auto()
+    FILE = auto()
+    OBJECT = auto()
+
+
+class Route(Enum):
+    HERE = auto()
+    NAMED = auto()
+    SENT = auto()
+
+
+def choose_route(request: SearchRequest, origin: Origin) -> Route:
+    """This may ask the peers. Raise `ZlbError` if no tracker answers."""
     target = request.target
     if target.engine is None and not target.endpoints:
-        return False
-    if explain_unnameable(request.original_kernel):
-        return True
-    if target.engine is not None:
-        return request.job.kernel not in kernel_names()
-    return not request.can_verify(request.options.verify) or _do_peers_lack(request)
+        return Route.HERE
+    if origin is Origin.FILE or (origin is Origin.OBJECT and _cannot_be_named(request)):
+        return Route.SENT
+    return Route.NAMED
 
 
 def has_lacked_kernel(ended: JobEnded) -> bool:
@@ -59,6 +76,16 @@ def send_kernel(request: SearchRequest) -> SearchRequest:
         sends_kernel=True,
     )
     return request.with_options(verify=Method.SHARES if has_samples else Method.NONE, copies=1, within_ns=0)
+
+
+def _cannot_be_named(request: SearchRequest) -> bool:
+    from zlb.kernels.versions import explain_unnameable
+
+    if explain_unnameable(request.original_kernel):
+        return True
+    if request.target.engine is not None:
+        return request.job.kernel not in kernel_names()
+    return not request.can_verify(request.options.verify) or _do_peers_lack(request)
 
 
 def _do_peers_lack(request: SearchRequest) -> bool:

@@ -1,7 +1,9 @@
 """Searches generated kernels on a GPU, and compares each integer's result with plain Python's.
 
 It uses a real GPU if there is one, and else the stand-in driver. Some seeds then get a driver that is faulty, which the
-search must notice. Each line of stdin is a `GpuRun`, and gets a line of JSON on stdout.
+search must notice. Every tenth seed also gets a whole search.
+
+Each line of stdin is a `GpuRun`, and gets a line of JSON on stdout.
 """
 
 import json
@@ -15,6 +17,7 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 
+from tests.modes.kernels.gpu_searches import play_whole
 from tests.modes.kernels.player import count_python_calls, find_fault, load_puzzle, try_call
 from tests.modes.kernels.programs import DrawnKernel, draw_kernel
 from tests.support.cuda import StandIn, find_real_gpu
@@ -28,7 +31,7 @@ from zlb.kernels.interface import Found, Hits
 ROUNDS_MAX = 4
 """The spans are searched again for as long as Python's part shrinks, so that widened code is compared too."""
 FAULTS = "lost records", "false record", "sticky", "crash"
-FAULTY_PERIOD = 25
+FAULTY_PERIOD, WHOLE_PERIOD = 25, 10
 NOT_FOR_GPUS, NOTICED = "not for GPUs", "a faulty device was noticed"
 
 
@@ -117,6 +120,10 @@ def main() -> None:
                 device.release()
                 stand_in.configure(fault=Random(run["seed"]).choice(FAULTS))
             report = play(draw_kernel(run["seed"], run["omitted"]), device, is_faulty)
+            if run["seed"] % WHOLE_PERIOD == 0 and not report["fault"] and not run["omitted"]:
+                print(flush=True)  # a sign of progress
+                with TemporaryDirectory() as folder, warnings.catch_warnings(action="ignore"):
+                    report = play_whole(run["seed"], Path(folder), is_faulty)
             if is_faulty:
                 device.release()
                 stand_in.configure()

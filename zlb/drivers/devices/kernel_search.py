@@ -42,9 +42,12 @@ class DeviceKernelSearch:
         """
         kernel, info = self._kernel, self._device.info
         if type(kernel) is not FunctionKernel:
-            return DeviceDeclined(f"zlb does not compile {kernel.name}, so it cannot run on a GPU")
+            return DeviceDeclined(f"zlb cannot compile {kernel.name} for a GPU")
         if info.runtime != "cuda":
-            return DeviceDeclined(f"{info.name} ({info.model}) cannot run {kernel.name}, which needs CUDA")
+            place = name_place(*kernel.place)
+            return DeviceDeclined(
+                f"{place}: zlb cannot compile {kernel.name} for a GPU without CUDA, such as {info.name}"
+            )
         with standard_imports():
             from zlb.kernels.functions.gpu.search import GpuSearch, NotReady, Unfit
 

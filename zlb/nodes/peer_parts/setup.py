@@ -9,7 +9,7 @@ from zlb.protocols.balancing.policy import Policy
 from zlb.protocols.search.coordinator.job_warnings import CompareVersions, has_no_versions
 from zlb.protocols.search.worker.device_slots import DeviceProbes
 from zlb.protocols.search.worker.worker import ReviewMining, knows_any_kernel
-from zlb.wire.status_messages import MachineUsage
+from zlb.wire.status_messages import DeviceStatus, MachineUsage
 
 
 class PeerSetup(NamedTuple):
@@ -18,7 +18,8 @@ class PeerSetup(NamedTuple):
     host: str = ""
     functions: str = ""
     read_usage: Callable[[], MachineUsage | None] = lambda: None
-    """These three are for dashboards: see `NodeStatus`."""
+    read_gpu_searches: Callable[[], list[DeviceStatus]] = list
+    """These four are for dashboards: see `NodeStatus`. The last has the GPUs on which sent kernels run."""
     has_kernel: Callable[[str], bool] = knows_any_kernel
     """Whether a kernel is installed. Unlike with `knows_kernel`, a job of a missing one is still taken, and fails."""
     find_version: Callable[[str], str] = lambda kernel: ""

@@ -108,12 +108,11 @@ def test_a_device_works_while_calls_have_every_slot():
     assert any(isinstance(message, TaskRequest) for message in bench.tick())
 
 
-def test_another_kernel_runs_on_the_cpu_with_a_notice():
+def test_another_kernel_runs_on_the_cpu():
     bench = make_bench(uses_cpu=False, kernel="other")
     assert bench.request().rate == CPU_RATE
     bench.transfer(LEASE)
     assert list_runs(bench) == [("", 100)] * 4
-    assert "kernel k runs on the CPU" in bench.notices[-1]
 
 
 def test_a_lost_device_gives_its_leases_back_without_an_error_and_the_cpu_takes_over():

@@ -5,8 +5,8 @@ indices of the tables that it reads, and a word of each digest. A range's *check
 the integers that are given up. It is the same on every target, so native code can repeat a part of a browser's slice.
 It does depend on the plan.
 
-A GPU may err, but does not cheat, and each instruction counts. So its checksum is the plain sum of the traces, and those
-have only comparisons. What is left of the budget stands for all comparisons within long loops.
+A GPU may err, but does not cheat, and each instruction counts. So its checksum is the plain sum of the traces, and
+those have only comparisons. What is left of the budget stands for all comparisons within long loops.
 
 A value that LLVM may treat as poison would differ between targets, and get an honest browser banned. So a comparison
 counts only if its result is certainly used: not in an arm of `select`, and not if it was moved before its branch.

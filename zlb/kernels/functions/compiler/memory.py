@@ -32,6 +32,32 @@ CAPACITY_AT, ITEMS_AT, SKIPPED_AT, HEADER_BYTES = 8, 16, 24, 32
 """A list begins with its length. Removing its first item only skips a place, which the capacity then leaves out."""
 CAPACITY_MIN = 8
 TOO_LARGE = "such large lists or arrays"
+_WORD_LOOP = """
+define internal void @{name}(ptr %target, {parameter}i64 %size) alwaysinline "no-builtins" {{
+entry:
+  br label %head
+head:
+  %at = phi i64 [0, %entry], [%next, %step]
+  %goes.on = icmp ult i64 %at, %size
+  br i1 %goes.on, label %step, label %end
+step:
+  {word}
+  %to = getelementptr i8, ptr %target, i64 %at
+  store i64 %word, ptr %to, align 8
+  %next = add i64 %at, 8
+  br label %head
+end:
+  ret void
+}}
+"""
+WORD_LOOPS = _WORD_LOOP.format(
+    name="clear_words", parameter="", word="%word = add i64 0, 0"
+) + _WORD_LOOP.format(
+    name="copy_words",
+    parameter="ptr %source, ",
+    word="%from = getelementptr i8, ptr %source, i64 %at\n  %word = load i64, ptr %from, align 8",
+)
+"""For a GPU, on which LLVM would move single bytes. All sizes are whole words, and items only ever move down."""
 
 
 def make_list(flow: Flow, items: Sequence[Value]) -> Value:
@@ -203,8 +229,11 @@ def _allocate(flow: Flow, size: str) -> str:
 
 
 def _call_for_bytes(flow: Flow, name: str, target: str, source: tuple[str, str], size: str) -> None:
-    if flow.budget:  # the size fits the arena
-        flow.budget.spend(flow.emit(f"trunc i64 {size} to i32"))
+    if flow.budget:
+        flow.budget.spend(flow.emit(f"trunc i64 {size} to i32"))  # the size fits the arena
+        copied = [source] if source[0] == "ptr" else []
+        flow.call("copy_words" if copied else "clear_words", "void", ("ptr", target), *copied, ("i64", size))
+        return
     flow.call(name, "void", ("ptr", target), source, ("i64", size), ("i1", FALSE))
 
 

@@ -15,6 +15,7 @@ from zlb.kernels.devices.interface import KERNEL_NAME, RECORDS_MAX
 from zlb.kernels.functions.compiler import division, opaque
 from zlb.kernels.functions.compiler.budget import BUDGET, ROLLED_METADATA
 from zlb.kernels.functions.compiler.flow import UNROLLING, Flow
+from zlb.kernels.functions.compiler.memory import WORD_LOOPS
 from zlb.kernels.functions.compiler.routines import Routine
 
 CHECKSUM_MARK = 1 << 63
@@ -26,7 +27,7 @@ UNROLLED_WORK_MAX, UNROLLED_COLUMNS = 300, 4
 
 ENTRY = """
 define ptx_kernel void @{name}(ptr %found, {table_parameters}ptr noalias %arenas,
-    i64 %start, i64 %stop, i64 %origin, i32 %columns, i32 %sampled) {{
+    i64 %start, i64 %stop, i64 %origin, i32 %columns, i32 %sampled) "no-builtins" {{
 entry:
   %addresses = alloca [{table_count} x ptr]{table_stores}
   %budget = alloca i32
@@ -175,6 +176,13 @@ def assemble_threads(flow: Flow, arena_bytes: int) -> ThreadModule:
     )
     declarations = [routine.declare(name, 1) for routine, name in flow.routines.items()]
     text = "\n".join(
-        [entry, ROLLED_METADATA, opaque.FOR_THREADS, division.PORTABLE_PAIR_DIVISION, *declarations]
+        [
+            entry,
+            ROLLED_METADATA,
+            opaque.FOR_THREADS,
+            WORD_LOOPS,
+            division.PORTABLE_PAIR_DIVISION,
+            *declarations,
+        ]
     )
     return ThreadModule(text, tuple(flow.routines.items()), flow.row_size, arena_bytes, work)
