@@ -1,4 +1,4 @@
-"""zlb is a peer-to-peer compute grid over ZeroMQ for hash searches, mining, functions and commands.
+"""zlb compiles a search that you write in plain Python, and runs it on every core and GPU of your machines.
 
 `zlb.Grid` runs your Python functions. Public names are loaded when they are first used, so `import zlb` is quick, and
 starts no thread and opens no socket. It does change the interpreter:

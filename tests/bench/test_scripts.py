@@ -20,6 +20,7 @@ QUICK = ("--rounds", "1", "--seconds", "0.05", "--no-save")
 NO_BENCHMARKS = {
     "arm_model",
     "embedding",
+    "gpu_kernels_model",
     "gpu_model",
     "history",
     "http_suites",
@@ -50,6 +51,7 @@ PARTS = {
     "gateway_mix": ("--only", "equal servers: leastconn with zlb", "--seconds", "0.2"),
     "gateway_policies": ("--gateways", "1", "--servers", "4", "--seconds", "0.2"),
     "gpu": ("md5", "--seconds", "1"),
+    "gpu_kernels": ("splitmix64", "--seconds", "0.2"),
     "gpu_feed": ("host", "--seconds", "1"),
     "mining": ("--cores", "1", *NO_TIME),
     "lending": NO_TIME,
@@ -105,7 +107,7 @@ def test_benchmark_runs_and_leaves_the_results_alone(name, request, tmp_path, mo
         monkeypatch.setenv(variable, str(tmp_path / "user"))
     if name in ("sandbox", "lending"):
         request.getfixturevalue("working_sandbox")
-    if name == "gpu":
+    if name in ("gpu", "gpu_kernels"):
         request.getfixturevalue("cuda")
     if name == "gateway_mix" and not (shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy")):
         pytest.skip("needs haproxy")

@@ -72,6 +72,16 @@ def test_java_seed_finds_the_published_seed(root: Path, environment: dict[str, s
     assert said.split("\t")[0::2] == ["441287210"]
 
 
+def test_a_sentence_names_its_own_hash(root: Path, environment: dict[str, str]) -> None:
+    example = root / "examples/self_naming_hash.py"
+    search = "submit", "--algo", example, "--range", ":1M", "--param", "digits=3", "--local"
+    hit = subprocess.check_output(
+        [sys.executable, "-m", "zlb", *search], env=environment, text=True, timeout=120
+    )
+    sentence = subprocess.check_output([sys.executable, example, hit.split()[0], "3"], text=True).strip()
+    assert hashlib.sha256(sentence.encode()).hexdigest()[:3] == sentence[-4:-1]
+
+
 def read_stderr(environment: dict[str, str], *command: Path, code: int) -> str:
     """What a command, which must exit with `code`, writes to stderr."""
     said = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=120, check=False)

@@ -15,8 +15,9 @@ from tests.modes.kernels import browsers
 from tests.modes.kernels.programs import draw_kernel
 from tests.support.node_tab import NODE, NodeTab
 from zlb.kernels.functions.browser import lent_kernel, webassembly
-from zlb.kernels.functions.browser.lent_kernel import CONSTANT_TRACE, LentKernel, Repetition
+from zlb.kernels.functions.browser.lent_kernel import CONSTANT_TRACE, LentKernel
 from zlb.kernels.functions.browser.runtime import add_runtime
+from zlb.kernels.functions.twin import Repetition
 from zlb.kernels.lent_orders import PARTS, RECORDS_MAX, Accepted, Caught, Undecided, Unusable
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(NODE is None, reason="node is not installed")]

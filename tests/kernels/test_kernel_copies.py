@@ -24,7 +24,7 @@ from zlb.kernels.versions import explain_unnameable, identify_version, is_same_v
 NUMBERS = range(200)
 WORKER = """
 import json, pickle, sys
-results = {name: sent(0, 200, 1, (), range(200)) for name, sent in pickle.load(sys.stdin.buffer).items()}
+results = {name: sent("confirm", 200, range(200)) for name, sent in pickle.load(sys.stdin.buffer).items()}
 print(json.dumps({name: one if type(one) is str else [n for n, _ in one[1]] for name, one in results.items()}))
 """
 PIECES = [(route, "variable", "none") for route in ROUTES]

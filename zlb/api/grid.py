@@ -551,7 +551,7 @@ class Grid(Executor):
         With `detach=True`, trackers and a keeper run it instead, so that it outlives this program as a hash search
         at trackers does. A kernel that is a class, or has a parameter of that name, gets `detach` as a parameter.
 
-        `hash_on` takes the values of `--hash-on`, such as `"gpu"` or `"all"`. A built-in hash then runs on those
+        `hash_on` takes the values of `--hash-on`, such as `"gpu"` or `"all"`. A hash or a function then runs on those
         devices of this machine, unless the grid was given peers (docs/guides/gpu-hashing.md). Raise `zlb.ZlbError`
         if a device is missing. A kernel may have `hash_on` as a parameter, like `detach`.
 

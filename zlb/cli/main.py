@@ -137,7 +137,7 @@ class Sections(shared.CliGroup):
     "zlb", cls=Sections, epilog="Run 'zlb help' for all commands, or 'zlb help COMMAND' for its options."
 )
 def zlb(**_: Any) -> None:
-    """zlb is a peer-to-peer compute grid over ZeroMQ for hash searches, mining, functions and commands."""
+    """zlb compiles a search that you write in plain Python, and runs it on every core and GPU of your machines."""
 
 
 def main() -> None:

@@ -15,8 +15,9 @@ import numpy.typing as npt
 from zlb.kernels.devices.description import WrongResult
 from zlb.kernels.devices.interface import RECORDS_MAX, LaunchArguments, Loop, Program
 from zlb.kernels.devices.launches import Planner, Run
+from zlb.kernels.functions.compiler.budget import BUDGET
 from zlb.kernels.functions.compiler.module import Module
-from zlb.kernels.functions.compiler.threads import CHECKSUM_MARK, ThreadModule
+from zlb.kernels.functions.compiler.threads import CHECKSUM_MARK, THREAD_BUDGET, ThreadModule
 from zlb.kernels.functions.gpu.orders import RangeAnswer
 from zlb.kernels.functions.gpu.ptx import load_ptx
 from zlb.kernels.functions.native_loop import NativeLoop
@@ -30,6 +31,8 @@ WORK_PER_BLOCK = 1000
 """The instructions of a hashed block, in which the pipeline sizes its first launches."""
 BLOCKS_MAX = 256
 PROOF_COLUMNS = 8
+SPENDING_PROOF_COLUMNS = THREAD_BUDGET // (2 * BUDGET)
+"""A proof must not overflow, and an integer may overdraw its budget by as much again."""
 PROOF_BLOCKS = 1 << 12
 TWIN_S_MAX = 0.5
 """A run ends when its results have taken so long, so that it can be stopped."""
@@ -52,6 +55,7 @@ class KernelLoop:
         name, threads, twin, self.tables = translation
         self.row_size = threads.row_size
         self.blocks = min(1 + threads.work // WORK_PER_BLOCK, BLOCKS_MAX)
+        self.proof_columns = PROOF_COLUMNS if threads.work < BUDGET else SPENDING_PROOF_COLUMNS
         self.cost_key = object()
         self.threads_wanted = items_wanted
         self.count_max = 2**30
@@ -136,7 +140,7 @@ class KernelRun(Run[KernelOrder]):
 
     def list_proofs(self, order: KernelOrder) -> Iterator[KernelOrder]:
         integers = range(self.done, self.stop)[: min(PROOF_BLOCKS // self._loop.blocks, RECORDS_MAX - 1)]
-        yield KernelOrder(self._loop, integers, PROOF_COLUMNS, random.choice(integers))
+        yield KernelOrder(self._loop, integers, self._loop.proof_columns, random.choice(integers))
 
     def check(self, order: KernelOrder, offsets: list[int]) -> None:
         if self._check_sample(order, offsets) != list(self._loop.twin.repeat(order.integers).results):
