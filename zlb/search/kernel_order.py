@@ -18,7 +18,7 @@ def explain_order(kernel: object, rule: StopRule = StopRule.ALL) -> str:
     if not isinstance(kernel, FunctionKernel):
         return ""
     from zlb.calls.packing.kernel_snapshots import choose_own_modules
-    from zlb.kernels.copies.carried_state import find_carried_state
+    from zlb.kernels.state.carried_state import find_carried_state
 
     ends_at_hit = rule in (StopRule.FIRST, StopRule.LOWEST)
     try:

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from tests.modes.choices import choice, draw_valid, flag, list_changes, list_resets
 from tests.modes.kernels.programs import DrawnKernel, draw_kernel
 from tests.modes.kernels.texts import TEXT_PARAMETERS
-from zlb.kernels.copies.carried_state import find_carried_state
+from zlb.kernels.state.carried_state import find_carried_state
 
 WHOLE = "whole"
 WHOLE_PERIOD = 50

@@ -41,8 +41,8 @@ from zlb.calls.packing.deferred_values import read_annotations
 from zlb.calls.packing.process_state import reduce_singleton, refer
 from zlb.calls.program.common.snapshots import CachedFunction
 from zlb.kernels.copies import rebuilding
-from zlb.kernels.copies.abstract_values import select_kinds
 from zlb.kernels.copies.buffers import group_buffers, is_buffer
+from zlb.kernels.copies.bulk_selection import select_kinds
 from zlb.kernels.copies.change_watch import MUTATORS
 from zlb.kernels.copies.filled_caches import fill_caches, make_fillable, read_entries
 from zlb.kernels.copies.kernel_copy import KernelCopy, Slot, make_id

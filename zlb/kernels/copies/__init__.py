@@ -7,6 +7,7 @@ hits load that one copy. `calls/packing/kernel_snapshots.py` makes it, and decid
     snapshot.py           what a search holds: the copy, or the reason why there is none
     rebuilding.py         the functions that its pickle calls
     plain_tables.py       large tables that need no hooks of the pickler
+    bulk_selection.py     filters the objects of such a table
     buffers.py            arrays and their views
     filled_caches.py      the entries of a `functools.cache`
     stand_ins.py          keep the order of sets and the default `repr`; refuse a `hash` that would differ
@@ -15,11 +16,6 @@ hits load that one copy. `calls/packing/kernel_snapshots.py` makes it, and decid
     changed_libraries.py  another: a library's function that the program has replaced
     library_marks.py      refuses a process whose libraries have other constants or aliases
     change_watch.py       notices a change to what was not copied
-    carried_state.py      finds a kernel whose integers depend on each other, so that they must run in order
-    abstract_values.py    what it knows of values
-    kernel_memory.py      what it knows of stores
-    kernel_syntax.py      what it knows of syntax
-    library_effects.py    what it knows of libraries
 """
 
 TOO_OLD = "zlb is too old to search with a kernel that is sent: upgrade zlb there"

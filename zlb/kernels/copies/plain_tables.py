@@ -5,7 +5,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from zlb.kernels.copies.abstract_values import SCALARS, select_kinds, select_new
+from zlb.kernels.copies.bulk_selection import SCALARS, select_kinds, select_new
 
 OBJECTS_MIN = 1000
 CONTAINERS = frozenset({list, tuple, dict})

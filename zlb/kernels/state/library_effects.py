@@ -1,4 +1,4 @@
-"""What `carried_state.py` knows of the objects and functions of libraries."""
+"""What the analysis knows of the objects and functions of libraries."""
 
 import random
 import sys
@@ -7,15 +7,17 @@ from types import FunctionType, ModuleType
 from typing import cast
 
 from zlb.kernels.copies import change_watch
-from zlb.kernels.copies.abstract_values import (
+from zlb.kernels.state.inspection import (
     CONTAINERS,
+    find_memory,
+    is_buffer,
+    read_cell,
+)
+from zlb.kernels.state.values import (
     Existing,
     Made,
     Value,
-    find_memory,
-    is_buffer,
     list_objects,
-    read_cell,
 )
 
 MUTATORS = change_watch.MUTATORS | {

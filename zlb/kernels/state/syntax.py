@@ -1,4 +1,4 @@
-"""What `carried_state.py` asks about a syntax tree alone."""
+"""What the analysis asks about a syntax tree alone."""
 
 import ast
 from collections.abc import Iterable, Sequence

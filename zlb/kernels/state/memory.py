@@ -1,17 +1,19 @@
-"""The stores and reads of one integer of a kernel, as `carried_state.py` follows them."""
+"""The stores and reads of one integer of a kernel, as the analysis follows them."""
 
 from collections.abc import Hashable
 
-from zlb.kernels.copies.abstract_values import (
+from zlb.kernels.state.inspection import (
+    is_buffer,
+)
+from zlb.kernels.state.reach import Reach
+from zlb.kernels.state.values import (
     ANY_KEY,
     NOTHING,
     Existing,
     Made,
     Origin,
     Place,
-    Reach,
     Value,
-    is_buffer,
     join,
     may_be_same,
 )
