@@ -5,14 +5,16 @@ import itertools
 import json
 import subprocess
 import sys
+import types
 
 import pytest
 
 import zlb
-from tests.modes.kernels.carried_states import CARRIED, INDEPENDENT, write_stateful_kernel
+from tests.modes.kernels.carried_states import CARRIED, HEAD, INDEPENDENT, write_stateful_kernel
 from tests.modes.kernels.kernel_states import QUIRKS, ROUTES, SETTINGS, write_kernel
 from zlb.core.work import StopRule
 from zlb.kernels.ordered_kernel import OrderedKernel
+from zlb.kernels.state.carried_state import find_carried_state
 from zlb.search.kernel_order import explain_order
 
 NUMBERS = range(400)
@@ -60,6 +62,34 @@ def test_a_kernel_runs_in_order_if_and_only_if_the_order_changes_its_hits(load, 
 )
 def test_a_store_before_the_read_needs_no_order_by_whatever_route(load, route, setting, quirk):
     assert not explain_order(load(write_kernel(route, setting, quirk, 1)))
+
+
+@pytest.mark.parametrize(
+    ("body", "name"),
+    [
+        ("random.random()", "random"),
+        ("random.choice([1, 2])", "random"),
+        ("np.random.rand()", "numpy.random"),
+        ("np.random.seed(n) or random.random()", "random"),
+        ("random.seed(n) or np.random.ranf()", "numpy.random"),
+    ],
+)
+def test_a_draw_from_a_modules_generator_depends_on_the_earlier_draws(load, body, name):
+    source = f"{HEAD}random.seed(1)\n@zlb.kernel\ndef puzzle(n):\n    return {body} < 0.1"
+    assert f"`{name}`" in explain_order(load(source))
+
+
+@pytest.mark.parametrize(
+    ("main", "needs_order"),
+    [({"__file__": json.__file__}, False), ({"__file__": __file__}, True), ({}, True)]
+    + [({"_ih": ["x = 1"]}, False), ({"_ih": ["random.seed(1)"]}, True)],
+)
+def test_any_draws_will_do_unless_the_program_may_have_chosen_a_seed(load, monkeypatch, main, needs_order):
+    module = types.ModuleType("__main__")
+    vars(module).update(main)
+    monkeypatch.setitem(sys.modules, "__main__", module)
+    kernel = load(f"{HEAD}@zlb.kernel\ndef puzzle(n):\n    return pow(random.randrange(2, 9), n - 1, n) == 1")
+    assert bool(find_carried_state(kernel, {"__main__", kernel.__module__}.__contains__)) == needs_order
 
 
 def test_a_result_that_only_an_exception_prevents_depends_on_its_condition(load):

@@ -8,13 +8,19 @@ from textwrap import dedent, indent
 HEAD = (
     "import collections, contextlib, copy, dataclasses, functools, hashlib, heapq, itertools, json, logging\n"
 )
-HEAD += "import random, struct, types\nimport numpy as np\nimport zlb\n"
+HEAD += (
+    "import array, graphlib, io, operator, random, re, struct, types, zlib\nimport numpy as np\nimport zlb\n"
+)
 BOX = "class Box:\n    def __init__(self):\n        self.x, self.rows = 0, [[1]]\n"
 TALLY = "class Tally:\n    def __init__(self):\n        self.total = 0\n"
 TALLY += "    def add(self, n):\n        self.total += n\n        return self.total\n"
 COUNTED = "class state:\n    made = 0\n"
 CACHED = "@functools.cache\ndef state():\n    return "
 SEEN = "r = n * n % 97\nis_new = r not in state\n"
+GROWING = "state = collections.defaultdict(int)"
+SORTER = "graphlib.TopologicalSorter({i + 1: [i] for i in range(9999)})"
+TAKE_READY = "(ready,) = {0}.get_ready()\n{0}.done(ready)\nreturn ready % 9 == 0"
+DEFLATE = "return len({0}.compress(b'%d' % n) + {0}.flush(zlib.Z_SYNC_FLUSH)) == 9"
 CARRIED = {
     "count": ("state = 0", "global state\nif n % 3 == 0:\n    state += 1\n    return state == 80"),
     "sum": ("state = 0.0", "global state\nstate = state + n\nreturn state % 11 == 0"),
@@ -238,8 +244,147 @@ CARRIED = {
         "state = collections.defaultdict(itertools.count().__next__)",
         "return state[n] % 9 == 0",
     ),
+    "length of a defaultdict": (GROWING, "state[n % 200]\nreturn len(state) == 150"),
+    "key of a defaultdict": (GROWING, "is_old = n % 200 in state\nreturn is_old + state[n % 200]"),
+    "keys of a defaultdict": (GROWING, "state[n % 200]\nfor key in state:\n    n += key\nreturn n % 9 == 0"),
+    "get of a defaultdict": (GROWING, "state[n // 7]\nreturn state.get(5) == 0 and n % 9 == 0"),
+    "defaultdict's method": (GROWING, "state.__getitem__(n % 200)\nreturn len(state) == 150"),
+    "defaultdict in an object": (
+        f"{BOX}state = Box()\nstate.x = collections.defaultdict(int)",
+        "state.x[n % 200]\nreturn len(str(vars(state))) % 9 == 0",
+    ),
+    "inner defaultdict": (
+        "state = collections.defaultdict(lambda: collections.defaultdict(int))",
+        "state[n % 2][n]\nreturn len(state[n % 2]) == 50",
+    ),
+    "one of many defaultdicts": (
+        "state = [collections.defaultdict(int) for _ in range(99)]",
+        "state[n % 99][n]\nreturn len(state[n % 99]) == 2",
+    ),
+    "cached defaultdict": (f"{CACHED}collections.defaultdict(int)", "state()[n]\nreturn len(state()) == 150"),
+    "missing key": (
+        "class Ids(dict):\n    def __missing__(self, key):\n        self[key] = len(self)\n"
+        "        return self[key]\nstate = Ids()",
+        "return state[n] % 9 == 0",
+    ),
+    "library's object": (f"state = {SORTER}\nstate.prepare()", TAKE_READY.format("state")),
+    "own subclass of it": (
+        f"class Sorter(graphlib.TopologicalSorter): pass\nstate = {SORTER.replace('graphlib.Topological', '')}\n"
+        "state.prepare()",
+        TAKE_READY.format("state"),
+    ),
+    "compressor": ("state = zlib.compressobj()", DEFLATE.format("state")),
+    "cached compressor": (f"{CACHED}zlib.compressobj()", DEFLATE.format("state()")),
+    "cached random": (f"{CACHED}random.Random(1)", "return state().random() < 0.1"),
+    "cached iterator": (f"{CACHED}itertools.count(5)", "return next(state()) % 9 == 0"),
+    "cached generator": (f"{CACHED}(i for i in range(9999))", "for i in state():\n    return i % 9 == 0"),
+    "one of many generators": (
+        "state = [random.Random(i) for i in range(99)]",
+        "return state[n % 99].random() < 0.1",
+    ),
+    "one of many iterators": (
+        "state = [itertools.count() for i in range(99)]",
+        "return next(state[n % 99]) == 1",
+    ),
+    "callable of a library": (
+        "import unittest.mock\nstate = unittest.mock.Mock(side_effect=range(9999))",
+        "return state() % 9 == 0",
+    ),
+    "library's property": (
+        "import sqlite3\nstate = sqlite3.connect(':memory:', check_same_thread=False)\n"
+        "state.execute('create table t(x)')\nimport atexit\natexit.register(state.close)",
+        "state.execute('insert into t values(1)')\nreturn state.total_changes % 9 == 0",
+    ),
+    "library's field": (
+        "import html.parser\nstate = html.parser.HTMLParser()",
+        "state.feed('a')\nreturn state.offset % 9 == 0",
+    ),
+    "store through a property": (
+        "state = np.zeros(2, complex)",
+        "state.real[0] += 1\nreturn bool(state[0] == 9)",
+    ),
+    "passed to a library": (
+        "from xml.etree import ElementTree\nstate = ElementTree.Element('a')",
+        "child = ElementTree.SubElement(state, 'b')\nreturn len(state) % 9 == 0",
+    ),
+    "method as a callback": ("state = set()", "any(map(state.add, [n]))\nreturn len(state) % 9 == 0"),
+    "draw as a callback": ("state = random.Random(1).randrange", "return sum(map(state, [9])) == 0"),
+    "method for its effect": (
+        "state = array.array('b')",
+        "state.frombytes(b'a')\nreturn len(state) % 9 == 0",
+    ),
+    "function for its effect": ("state = {}", "operator.setitem(state, n, 1)\nreturn len(state) % 9 == 0"),
+    "ufunc at": ("state = np.zeros(3, int)", "np.add.at(state, n % 3, 1)\nreturn int(state[0]) % 9 == 0"),
+    "ufunc's output": (
+        "state = np.zeros(3, int)",
+        "np.add([1], 1, state[:1])\nnp.add(1, state, state)\nreturn int(state[1]) % 9 == 0",
+    ),
+    "stream": ("state = io.BytesIO(bytes(range(251)) * 99)", "return state.read(1)[0] % 9 == 0"),
+    "rewound stream": (
+        "state = io.StringIO()",
+        "state.write('a')\nstate.seek(0)\nreturn len(state.read()) % 9 == 0",
+    ),
+    "set that is cleared later": (
+        "state = set()",
+        "size = len(state)\nstate.clear()\nstate.update(str(n))\nreturn size == 2",
+    ),
 }
 INDEPENDENT = {
+    "items of a defaultdict": (
+        "TABLE = collections.defaultdict(list, {3: [1]})",
+        "return len(TABLE[n % 9]) == 1 and TABLE[3][0] == 1",
+    ),
+    "defaultdict that is only asked": (GROWING, "return n not in state and len(state) + n == 9"),
+    "cleared defaultdict": (GROWING, "state.clear()\nstate[n % 9], state[3]\nreturn len(state) == 1"),
+    "pattern": ("PATTERN = re.compile('7$')", "return bool(PATTERN.search(str(n)))"),
+    "cached pattern": (f"{CACHED}re.compile('7$')", "return bool(state().search(str(n)))"),
+    "cached dict that is read": (
+        f"{CACHED}dict.fromkeys(range(9), 1)",
+        "return state().get(n) and n in state().keys()",
+    ),
+    "layout": ("LAYOUT = struct.Struct('<Q')", "return LAYOUT.pack(n)[0] == 9"),
+    "encoder": ("ENCODER = json.JSONEncoder()", "return len(ENCODER.encode([n])) == 4"),
+    "immutable object": (
+        "import ipaddress\nNET = ipaddress.ip_network('10.0.0.0/24')",
+        "return NET.supernet(n % 9).prefixlen == 20",
+    ),
+    "library's own object": (
+        "import mimetypes\nmimetypes.init()",
+        "return mimetypes._db.guess_type('a.png')[0][n % 5] == 'a'",
+    ),
+    "library's object in a cache": (
+        "import difflib\nstate = difflib.SequenceMatcher(a='17', b='71')\n"
+        "@functools.cache\ndef ratio():\n    return state.ratio()",
+        "return ratio() * n == 9",
+    ),
+    "logged table": (
+        "TABLE = [3]\nLOG = logging.getLogger('puzzle')",
+        "try:\n    LOG.debug(TABLE)\n    logging.debug(TABLE)\n    n < 0 and print(TABLE)\n"
+        "    return TABLE[0] // n == 1\nexcept ZeroDivisionError:\n    print(TABLE, end='', file=io.StringIO())",
+    ),
+    "index for its exception": (
+        "TABLE = [3, 7]",
+        "try:\n    TABLE.index(n)\nexcept ValueError:\n    return False\nreturn True",
+    ),
+    "loop's test": (
+        "TABLE = [3]",
+        "while len(TABLE):\n    n += 1\n    if n % 2:\n        break\nreturn n == TABLE[0]",
+    ),
+    "stream that is only read": (
+        "state = io.BytesIO(bytes(range(251)))",
+        "state.seek(n % 251)\nreturn state.read(1)[0] % 9 == 0",
+    ),
+    "many named tuples": (
+        "Row = collections.namedtuple('Row', 'x')\nTABLE = [Row(i) for i in range(99)]",
+        "return TABLE[n % 99].x == 5",
+    ),
+    "named tuple as text": (
+        "Row = collections.namedtuple('Row', 'x')\nROW = Row(1)",
+        "return len(str(ROW)) == n",
+    ),
+    "cached pairs": (f"{CACHED}list(zip(range(9), range(9)))", "return any(a + b == n for a, b in state())"),
+    "imported generator": ("", "import random as own\nown.seed(n)\nreturn random.random() < 0.1"),
+    "system's generator": ("DICE = random.SystemRandom()", "return DICE.random() < 2 and n % 9 == 0"),
     "class field": (COUNTED, "state.made = n\nreturn state.made % 9 == 0"),
     "cached number": (
         f"{CACHED}sum(range(9))",

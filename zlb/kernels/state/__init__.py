@@ -14,7 +14,8 @@ The interpreter. Each file uses those below it, and reaches those above only thr
 What it knows.
 
     memory.py           of stores, and which reads see them
-    library_effects.py  of libraries
+    library_effects.py  of the functions and methods of libraries
+    library_objects.py  of their objects
     reach.py            of the objects that an existing one leads to
     values.py           of a value
     inspection.py       of one existing object

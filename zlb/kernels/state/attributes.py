@@ -3,21 +3,14 @@
 import ast
 from collections.abc import Iterable
 from functools import partial
+from inspect import getattr_static, isdatadescriptor
 from types import FunctionType
 from typing import Any
 
 from zlb.kernels.state.flow import Flow, Follower
-from zlb.kernels.state.inspection import (
-    is_array,
-    read_own_attribute,
-)
-from zlb.kernels.state.library_effects import (
-    is_generated,
-)
-from zlb.kernels.state.syntax import (
-    CONVERSIONS,
-    OPERATORS,
-)
+from zlb.kernels.state.inspection import is_array, read_own_attribute
+from zlb.kernels.state.library_objects import is_immutable
+from zlb.kernels.state.syntax import CONVERSIONS, OPERATORS
 from zlb.kernels.state.values import (
     COMPUTED,
     NOTHING,
@@ -81,10 +74,14 @@ class Attributes:
         method = Value.of(Method(owner, name))
         if isinstance(owner, Made):
             return join([method, self._memory.read(Place(owner, name))])
-        if is_array(owner.value) and name in ("T", "flat"):
-            return Value.of(Existing.of(owner.value, owner.name, is_deep=True))
-        if issubclass(type(owner.value), tuple):
+        kind = type(owner.value)
+        if issubclass(kind, tuple):
             return join([method, self._memory.reach.find_members(owner)])
+        inside = Value.of(Existing.of(owner.value, owner.name, is_deep=True))
+        if is_array(owner.value):
+            return inside if name in ("T", "flat", "imag", "real") else method
+        if isdatadescriptor(getattr_static(kind, name, None)) and not is_immutable(kind):
+            return join([inside, COMPUTED])
         return method
 
     def _bind(self, owner: Existing | Made, member: Origin, site: object) -> Value:
@@ -127,7 +124,7 @@ class Attributes:
         if isinstance(owner, Made):
             kinds = [owner.kind] if owner.kind else []
         elif owner.is_deep:
-            kinds = self._memory.reach.list_kinds(owner)
+            kinds = {type(owner.value), *self._memory.reach.list_kinds(owner)}
         else:
             kinds = [owner.value if issubclass(type(owner.value), type) else type(owner.value)]
         return [base for kind in kinds for base in kind.__mro__ if self._flow.is_own(base.__module__)]
@@ -146,12 +143,20 @@ class Attributes:
             Method(origin, Existing.of(member, ""))
             for origin in list_objects(owner)
             for member in self.find_class_members(origin, name)
-            if type(member) is FunctionType and not is_generated(member)
+            if type(member) is FunctionType and self._is_handwritten(member)
         ]
         if not methods:
             return NOTHING
         call = partial(self._follower.call, Value.of(*methods), site, arguments, {})
         return call() if len(owner.origins) == 1 else self._flow.maybe(NOTHING, call)
+
+    def _is_handwritten(self, method: FunctionType) -> bool:
+        """The methods that `dataclasses`, `namedtuple` and their like add to a class only read its fields."""
+        function = vars(method).get("__wrapped__", method)
+        if type(function) is not FunctionType:
+            return True
+        is_generated = "__create_fn__" in function.__code__.co_qualname
+        return not is_generated and self._flow.is_own(str(function.__globals__.get("__name__")))
 
     def convert(self, value: Value) -> Value:
         """Return a number or a text that Python computes from objects, perhaps with their special methods."""

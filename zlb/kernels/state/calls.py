@@ -4,7 +4,7 @@ import ast
 import dis
 from collections.abc import Hashable
 from functools import partial
-from types import BuiltinMethodType, FunctionType, MethodDescriptorType, MethodType, MethodWrapperType
+from types import FunctionType, MethodDescriptorType, MethodType
 
 from zlb.kernels.copies import change_watch
 from zlb.kernels.copies.process_ties import read_names
@@ -13,18 +13,11 @@ from zlb.kernels.functions.sources import Definition, find_definition
 from zlb.kernels.functions.user_function import UserFunction
 from zlb.kernels.state.attributes import Attributes
 from zlb.kernels.state.flow import Flow, Follower, Frame
-from zlb.kernels.state.inspection import (
-    read_fields,
-)
+from zlb.kernels.state.inspection import read_fields
 from zlb.kernels.state.items import Items
 from zlb.kernels.state.library_calls import LibraryCalls
-from zlb.kernels.state.library_effects import (
-    is_users_object,
-)
-from zlb.kernels.state.syntax import (
-    is_generator,
-    list_own_names,
-)
+from zlb.kernels.state.library_objects import find_receiver, name_shared_generator
+from zlb.kernels.state.syntax import is_generator, list_own_names
 from zlb.kernels.state.values import (
     ANY_KEY,
     NOTHING,
@@ -84,21 +77,19 @@ class Calls:
             case Closure(definition, frame):
                 return self._enter(frame.function, definition, frame, call)
             case Method(owner, str(name)):
-                return self._library.call_library_method(owner, name, call)
+                return self._library.call_method(owner, name, call)
             case Method(owner, Existing() as function):
                 return self.call_one(function, call.with_first(Value.of(owner)))
             case Made() if callee.kind:
                 return self._attributes.call_special(Value.of(callee), "__call__", call.site, call.positional)
             case Made():  # such as a `partial`
-                return self._library.call_library(
-                    "", call.with_first(self._items.list_items(Value.of(callee)))
-                )
+                return self._library.call_unknown(call.with_first(self._items.list_items(Value.of(callee))))
             case Existing(is_deep=True):
                 functions = (Existing.of(one, "") for one in self._memory.reach.list_functions(callee))
-                return self._library.call_library("", call.with_first(Value.of(*functions)))
+                return self._library.call_unknown(call.with_first(Value.of(*functions)))
             case Existing():
                 return self._call_existing(callee, call)
-        return self._library.call_library("", call)
+        return self._library.call_unknown(call)
 
     def _call_existing(self, callee: Existing, call: Call) -> Value:
         function = callee.value
@@ -115,10 +106,9 @@ class Calls:
         if kind is MethodType and self._flow.is_own(str(getattr(function.__func__, "__module__", ""))):
             owner = Value.of(Existing.of(function.__self__, callee.name))
             return self._call_existing(Existing.of(function.__func__, ""), call.with_first(owner))
-        if kind in (MethodType, BuiltinMethodType, MethodWrapperType) and is_users_object(function.__self__):
-            return self._library.call_library_method(
-                Existing.of(function.__self__, callee.name), function.__name__, call
-            )
+        if (receiver := find_receiver(function)) is not None:
+            name = name_shared_generator(receiver) or callee.name
+            return self._library.call_method(Existing.of(receiver, name), function.__name__, call)
         if kind is MethodDescriptorType and call.positional:  # such as `set.add`
             methods = Value.of(*(Method(one, function.__name__) for one in list_objects(call.positional[0])))
             result = self.call(methods, call.site, call.positional[1:], call.named, call.rest)
@@ -139,10 +129,7 @@ class Calls:
             if "cache_parameters" in fields:
                 return self._call_cached(callee, wrapped, call)
             return self._flow.maybe(NOTHING, partial(self._call_existing, Existing.of(wrapped, ""), call))
-        is_named = kind in (FunctionType, MethodType, BuiltinMethodType, type)
-        return self._library.call_library(
-            function.__name__ if is_named else str(fields.get("__name__", "")), call
-        )
+        return self._library.call_function(callee, call)
 
     def _call_cached(self, cache: Existing, function: object, call: Call) -> Value:
         """What the function does to fill the cache is not state, but a later change to what it has returned is."""
@@ -232,7 +219,7 @@ class Calls:
             name: self._flow.read_variable(name) for name in (*read_names(code).variables, *code.co_freevars)
         }
         reached = join([*variables.values(), call.join()])
-        result = self._library.call_library("", Call(id(function), [reached], {}, NOTHING))
+        result = self._library.call_unknown(Call(id(function), [reached], {}, NOTHING))
         for block in list_code(code):
             for name in variables.keys() & set(change_watch.list_mutated(block)):
                 for origin in list_objects(variables[name]):

@@ -12,8 +12,8 @@ helpers and methods, with a `Value` in place of each object: what it may be, and
 Variables and places only ever gain possibilities, and the kernel is followed again until none does. That covers loops
 and recursion. Only `KernelMemory.stored` depends on the order of statements.
 
-A library is taken to read its arguments, and to change only what `MUTATORS` and their like name. The state of its own
-modules is not the kernel's. Nor is a `functools.cache`, unless the kernel changes an object that it has got from one.
+A library's code is not followed: `library_effects.py` and `library_objects.py` say what it may change. The state of its
+own modules is not the kernel's. Nor is a `functools.cache`, unless the kernel changes an object that it returns.
 """
 
 import ast
@@ -27,14 +27,7 @@ from zlb.kernels.state.flow import Flow
 from zlb.kernels.state.items import Items
 from zlb.kernels.state.library_calls import LibraryCalls
 from zlb.kernels.state.statements import Statements
-from zlb.kernels.state.values import (
-    COMPUTED,
-    Call,
-    Existing,
-    Origin,
-    Place,
-    Value,
-)
+from zlb.kernels.state.values import COMPUTED, Call, Existing, Origin, Place, Value
 from zlb.kernels.variable_digests import accept_any_module
 
 

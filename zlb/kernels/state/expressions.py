@@ -7,15 +7,8 @@ from zlb.kernels.state.attributes import Attributes
 from zlb.kernels.state.calls import Calls
 from zlb.kernels.state.flow import Flow, Frame
 from zlb.kernels.state.items import Items
-from zlb.kernels.state.library_effects import (
-    ENDS_PROGRAM,
-    may_change_in_place,
-)
-from zlb.kernels.state.syntax import (
-    list_bound,
-    may_raise,
-    name_callee,
-)
+from zlb.kernels.state.library_effects import ENDS_PROGRAM, may_change_in_place
+from zlb.kernels.state.syntax import list_bound, may_raise, name_callee
 from zlb.kernels.state.values import (
     ANY_KEY,
     COMPUTED,

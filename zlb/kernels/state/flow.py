@@ -3,12 +3,11 @@
 import ast
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from types import FunctionType
-from typing import Protocol, cast
+from typing import Any, Protocol, cast
 
 from zlb.kernels.copies.bulk_selection import SCALARS
-from zlb.kernels.state.inspection import (
-    read_cell,
-)
+from zlb.kernels.state.inspection import read_cell
+from zlb.kernels.state.library_objects import LibraryObjects
 from zlb.kernels.state.memory import KernelMemory
 from zlb.kernels.state.values import (
     ANY_KEY,
@@ -19,6 +18,7 @@ from zlb.kernels.state.values import (
     Origin,
     Place,
     Value,
+    find_holder,
     join,
 )
 
@@ -67,6 +67,7 @@ class Flow:
         self.is_last = False
         """Whether the present statement is reached only by an integer with which the search ends."""
         self.memory = KernelMemory()
+        self.library_objects = LibraryObjects(self.memory.reach, is_own)
         self.frames: dict[Hashable, Frame] = {}
         self.outside = Frame(cast("FunctionType", lambda: None), None, ())
         """Stands for the search, which calls the kernel."""
@@ -108,6 +109,14 @@ class Flow:
             value = value.depending_on(self.callers_condition)
         self.memory.write(Place(owner, key), value.depending_on(self.find_conditions()), is_sure)
 
+    def change(self, owner: Existing | Made, value: Value) -> None:
+        """Store something in any item or attribute of an object."""
+        self.write(owner, ANY_KEY, value)
+        self.write(find_holder(owner), ANY_KEY, value)
+
+    def add_key(self, owner: Existing | Made, key: Value) -> None:
+        self.memory.add_key(owner, key.depending_on(self.find_conditions(), self.callers_condition))
+
     def make(self, site: object, contents: Value) -> Value:
         made = Made(site, self.frame)
         self.write(made, ANY_KEY, contents)
@@ -125,9 +134,8 @@ class Flow:
         assert isinstance(place.owner, Existing)
         holder = place.owner.value
         if type(holder) is dict:
-            initial = [scope[name] for scope in (holder, self.frame.function.__builtins__) if name in scope][
-                :1
-            ]
+            scope = holder if name in holder else cast("Any", self.frame.function).__builtins__
+            initial = [scope[name]] if name in scope else []
         else:
             initial = read_cell(holder)
         return self.read_place(place, initial, name)

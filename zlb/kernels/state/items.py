@@ -1,7 +1,7 @@
 """Follows subscripts and iteration."""
 
 import ast
-import random
+from collections import defaultdict
 from collections.abc import Hashable
 from functools import partial
 from typing import Any
@@ -9,20 +9,13 @@ from typing import Any
 from zlb.kernels.copies.bulk_selection import SCALARS
 from zlb.kernels.state.attributes import Attributes
 from zlb.kernels.state.flow import Flow, Follower
-from zlb.kernels.state.inspection import (
-    find_memory,
-    is_array,
-    is_buffer,
-)
-from zlb.kernels.state.library_effects import (
-    find_factory,
-    may_hold_items,
-    refers_to,
-)
+from zlb.kernels.state.inspection import find_memory, is_array, is_buffer
+from zlb.kernels.state.library_effects import find_factory, may_hold_items, refers_to
 from zlb.kernels.state.values import (
     ANY_KEY,
     COMPUTED,
     NOTHING,
+    POSITION,
     Existing,
     Made,
     Place,
@@ -44,6 +37,9 @@ class Items:
     def read_item(self, owner: Value, index: ast.expr) -> Value:
         position = self._follower.evaluate(index)
         found = [self._attributes.call_special(owner, "__getitem__", index, [position])]
+        missing = partial(self._attributes.call_special, owner, "__missing__", index, [position])
+        found.append(self._flow.maybe(NOTHING, missing))
+        self.ask_for_key(owner, position)
         found += (
             self.read_one_item(one, self._find_key(one, index, position)) for one in list_objects(owner)
         )
@@ -55,13 +51,28 @@ class Items:
         views = Value.of(*(Existing.of(one.value, one.name, is_deep=True) for one in arrays))
         return join([views, self._flow.make(index, items)])
 
+    def ask_for_key(self, owner: Value, key: Value) -> None:
+        """Follow that a `defaultdict` adds the key that it is asked for."""
+        objects = list_objects(owner)
+        is_made_by_factory = any(isinstance(one, Made) and one.maker is defaultdict for one in objects)
+        for one in objects:
+            if isinstance(one, Made):
+                grows = one.maker is defaultdict
+            elif one.is_deep:
+                kinds = self._memory.reach.list_kinds(one)
+                grows = is_made_by_factory or any(issubclass(kind, defaultdict) for kind in kinds)
+            else:
+                grows = issubclass(type(one.value), defaultdict)
+            if grows:
+                self._flow.add_key(one, self._memory.read_whole(key).depending_on(owner))
+
     def _make_default(self, owner: Existing, site: object) -> Value:
         """Return what a `defaultdict` stores for a missing key, if a function makes that."""
         factory = find_factory(owner.value)
         if factory is None:
             return NOTHING
         if refers_to(factory, owner.value):  # it sees the keys that earlier integers have asked for
-            return Value(sources=frozenset([Place(owner, ANY_KEY)]))
+            return Value.left_in(Place(owner, ANY_KEY))
         return self._flow.maybe(
             NOTHING, partial(self._follower.call, Value.of(Existing.of(factory, owner.name)), site, [], {})
         )
@@ -108,23 +119,28 @@ class Items:
 
     def list_items(self, value: Value) -> Value:
         containers = [one for one in list_objects(value) if isinstance(one, Made) or may_hold_items(one)]
-        return join(self.read_one_item(one, ANY_KEY) for one in containers).depending_on(value)
+        items = join(self.read_one_item(one, ANY_KEY) for one in containers)
+        return items.depending_on(value, *map(self._memory.read_keys, containers))
 
     def iterate(self, value: Value, site: object) -> Value:
-        """Return its items. An iterator that exists before the search is used up."""
+        """Return its items. An iterator that outlasts the integer is used up."""
         iterators = join([value, self._attributes.call_special(value, "__iter__", site, [])])
         found = [
             COMPUTED,
             self.list_items(iterators),
             self._attributes.call_special(iterators, "__next__", site, []),
         ]
-        existing = (one for one in list_objects(iterators) if isinstance(one, Existing))
-        found += (self.advance(one, NOTHING) for one in existing if hasattr(type(one.value), "__next__"))
+        found += (self.advance(one, NOTHING) for one in list_objects(iterators) if self._is_iterator(one))
         return join(found)
 
-    def advance(self, owner: Existing, arguments: Value) -> Value:
+    def _is_iterator(self, origin: Existing | Made) -> bool:
+        """Only those of libraries count, and of the kernel's own only those that a cache holds."""
+        if isinstance(origin, Existing):
+            return self._flow.library_objects.is_iterator(origin)
+        is_generator = isinstance(origin.site, ast.GeneratorExp | ast.Yield | ast.YieldFrom)
+        return self._memory.is_kept(origin) and (is_generator or hasattr(origin.maker, "__next__"))
+
+    def advance(self, owner: Existing | Made, arguments: Value) -> Value:
         """Follow a step of a library's iterator or generator of random numbers."""
-        if self._attributes.list_classes(owner) and not issubclass(type(owner.value), random.Random):
-            return NOTHING
-        self._flow.write(owner, ANY_KEY, COMPUTED.depending_on(arguments))
+        self._flow.write(owner, POSITION, COMPUTED.depending_on(arguments))
         return self._memory.read(Place(owner, ANY_KEY))

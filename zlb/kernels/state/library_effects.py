@@ -1,38 +1,44 @@
-"""What the analysis knows of the objects and functions of libraries."""
+"""What the analysis knows of the functions and methods of libraries, mostly by their names."""
 
-import random
+import builtins
+import hashlib
+import re
 import sys
-from collections import defaultdict
-from types import FunctionType, ModuleType
-from typing import cast
+from array import array
+from collections import Counter, OrderedDict, defaultdict
+from types import FunctionType
+from typing import Any, cast
 
 from zlb.kernels.copies import change_watch
-from zlb.kernels.state.inspection import (
-    CONTAINERS,
-    find_memory,
-    is_buffer,
-    read_cell,
-)
-from zlb.kernels.state.values import (
-    Existing,
-    Made,
-    Value,
-    list_objects,
-)
+from zlb.kernels.copies.bulk_selection import SCALARS
+from zlb.kernels.state.inspection import CONTAINERS, find_memory, is_buffer, read_cell
+from zlb.kernels.state.values import Call, Existing, Made, Value, list_objects
 
 MUTATORS = change_watch.MUTATORS | {
     *("__delitem__", "appendleft", "difference_update", "extendleft", "intersection_update", "move_to_end"),
     *("popitem", "popleft", "put", "reverse", "rotate", "subtract", "symmetric_difference_update", "write"),
+    *("truncate", "writelines"),
 }
-RESETS = frozenset({"clear", "fill", "seed", "seek", "setstate"})
+RESETS = frozenset({"clear", "fill", "seed", "set_state", "setstate"})
 """After these methods, nothing is left of what their object held."""
 CHANGE_FIRST = frozenset(
-    {"copyto", "heapify", "heappop", "heappush", "heappushpop", "heapreplace", "shuffle"}
-    | {"insort", "insort_left", "insort_right"}
+    {"at", "heappop", "heappushpop", "heapreplace", "readinto", "shuffle"}
+    | {"heapify", "heappush", "insort", "insort_left", "insort_right"}
 )
-"""These functions change their first argument."""
+"""These change their first argument, even if their result is used. So does any function whose result is not."""
+CHANGE_NAMED = "file", "out"
+"""The keywords of arguments that are changed."""
+ONLY_REPORT = frozenset({"builtins", "json", "logging", "_pickle", "pprint", "warnings", "_warnings"})
+"""The functions of these modules do not change their first argument, even if their result is discarded."""
+BUILTIN_METHODS = frozenset(
+    name for kind in (*CONTAINERS, Counter, OrderedDict, array, bytes, float, int, str) for name in dir(kind)
+)
+LEAVE_ARGUMENTS = frozenset({*dir(builtins), *BUILTIN_METHODS, "deepcopy"})
+"""These call no method of an argument, other than to convert it or to iterate over it."""
 PICKERS = frozenset({"__getitem__", "choice", "get", "max", "min", "next", "pop", "popleft", "setdefault"})
 """These return a member of an argument, or another argument."""
+NESTERS = frozenset({"enumerate", "items", "product", "zip"})
+"""The items of their results are tuples that hold the items of their arguments."""
 ENDS_PROGRAM = frozenset({"exit", "_exit", "quit"})
 
 
@@ -55,11 +61,29 @@ def is_container(owner: Existing | Made) -> bool:
     return isinstance(owner, Made) or may_hold_items(owner)
 
 
-def is_users_object(value: object) -> bool:
-    """Return whether a library's method is bound to something else than a module, a class or a module's generator."""
-    of_numpy = getattr(getattr(sys.modules.get("numpy.random"), "rand", None), "__self__", None)
-    shared = None, random.seed.__self__, of_numpy  # type: ignore[attr-defined]
-    return all(value is not one for one in shared) and not issubclass(type(value), ModuleType | type)
+def changes_silently(kind: type) -> bool:
+    """Return whether a method whose result is discarded changes its object, although `MUTATORS` lacks it."""
+    return (
+        kind not in CONTAINERS and kind not in SCALARS and kind.__module__ not in ("collections", "logging")
+    )
+
+
+def is_reader(name: str) -> bool:
+    """Return whether a method leaves its object alone, for an object whose class only a run would tell."""
+    array_kind = getattr(sys.modules.get("numpy"), "ndarray", object)
+    frame_kind = getattr(sys.modules.get("pandas"), "DataFrame", object)
+    kinds = re.Pattern, type(hashlib.sha256()), array_kind, frame_kind
+    is_common = name in BUILTIN_METHODS or any(hasattr(kind, name) for kind in kinds)
+    return is_common and name not in MUTATORS
+
+
+def list_changed(function: object, call: Call, is_discarded: bool) -> list[Value]:
+    """Return the arguments that a function changes, whatever its name."""
+    if type(function) is getattr(sys.modules.get("numpy"), "ufunc", None):
+        return call.positional[cast("Any", function).nin :]
+    if is_discarded and str(getattr(function, "__module__", "")) not in ONLY_REPORT:
+        return call.positional[:1]
+    return []
 
 
 def find_factory(value: object) -> object | None:
@@ -77,17 +101,3 @@ def refers_to(function: object, value: object) -> bool:
     named = [function.__globals__.get(name) for name in function.__code__.co_names]
     named += [held for cell in function.__closure__ or () for held in read_cell(cell)]
     return any(one is value for one in named)
-
-
-def has_steps(value: object) -> bool:
-    """Return whether each call of its methods changes it."""
-    kind = type(value)
-    if issubclass(kind, random.Random):
-        return not issubclass(kind, random.SystemRandom)
-    return str(kind.__module__).startswith("numpy.random") or hasattr(kind, "__next__")
-
-
-def is_generated(method: FunctionType) -> bool:
-    """Return whether `dataclasses` has written it, as a `__repr__` or an `__eq__` that only reads the fields."""
-    function = vars(method).get("__wrapped__", method)
-    return type(function) is FunctionType and "__create_fn__" in function.__code__.co_qualname

@@ -2,21 +2,9 @@
 
 from collections.abc import Hashable
 
-from zlb.kernels.state.inspection import (
-    is_buffer,
-)
+from zlb.kernels.state.inspection import is_buffer
 from zlb.kernels.state.reach import Reach
-from zlb.kernels.state.values import (
-    ANY_KEY,
-    NOTHING,
-    Existing,
-    Made,
-    Origin,
-    Place,
-    Value,
-    join,
-    may_be_same,
-)
+from zlb.kernels.state.values import ANY_KEY, NOTHING, Existing, Made, Origin, Place, Value, join, may_be_same
 
 
 class KernelMemory:
@@ -32,6 +20,8 @@ class KernelMemory:
         """The places of existing objects."""
         self._made: dict[Made, dict[Hashable, Value]] = {}
         """The contents of the kernel's own objects, by key."""
+        self._asked_keys: dict[Existing | Made, Value] = {}
+        """The keys that a `defaultdict` may have gained by being read. They do not change what its items are."""
         self.is_in_cache = False
         """Whether the present statement runs only to fill a `functools.cache`."""
         self._kept: dict[Made, Place] = {}
@@ -45,8 +35,8 @@ class KernelMemory:
     def write(self, place: Place, value: Value, is_sure: bool = False) -> None:
         """If it `is_sure`, this replaces what the place held: with `ANY_KEY`, all that its owner held."""
         if isinstance(place.owner, Made):
-            if self.is_kept(place.owner) and not self.is_in_cache:
-                value = value.depending_on(Value(sources=frozenset([self._kept[place.owner]])))
+            if not self.is_in_cache:
+                value = value.depending_on(self.read_keeper(place.owner))
             self.grow(self._made.setdefault(place.owner, {}), place.key, value)
             return
         if self.is_in_cache:
@@ -54,6 +44,35 @@ class KernelMemory:
         self.grow(self._written, place, value)
         if is_sure and not place.owner.is_deep:
             self.stored |= {place}
+
+    def add_key(self, owner: Existing | Made, key: Value) -> None:
+        """Note that a `defaultdict` is asked for a key."""
+        if self.is_in_cache:
+            return
+        if isinstance(owner, Made):
+            key = key.depending_on(self.read_keeper(owner))
+        self.grow(self._asked_keys, owner, key)
+
+    def read_keys(self, whole: Existing | Made) -> Value:
+        """Return what decides which keys the instances of `defaultdict` in `whole` have."""
+        if isinstance(whole, Made):
+            return self._asked_keys.get(whole, NOTHING)
+        found = NOTHING
+        for owner, keys in self._asked_keys.items():
+            if isinstance(owner, Existing) and self._may_show_keys(whole, owner):
+                place = Place(owner, ANY_KEY)
+                found = found.depending_on(keys, NOTHING if self.is_stored(place) else Value.left_in(place))
+        return found
+
+    def _may_show_keys(self, whole: Existing, owner: Existing) -> bool:
+        """The members of a `defaultdict` are described by its address too, but do not show its keys."""
+        if whole.address == owner.address:
+            return owner.is_deep or not whole.is_deep
+        return self.reach.holds(whole, owner) or (owner.is_deep and self.reach.holds(owner, whole))
+
+    def read_keeper(self, made: Made) -> Value:
+        """Return a dependence on the cache that holds an object, if one does."""
+        return Value.left_in(self._kept[made]) if made in self._kept else NOTHING
 
     def keep(self, value: Value, cache: Place) -> None:
         """Note that later integers get the very objects in `value`, and all that these hold."""
@@ -92,6 +111,8 @@ class KernelMemory:
         for part in parts:  # which grows
             for origin in part.origins - seen:
                 seen.add(origin)
+                if isinstance(origin, Existing | Made):
+                    parts.append(self.read_keys(origin))
                 if isinstance(origin, Made):
                     parts.append(self.read(Place(origin, ANY_KEY)))
                 elif isinstance(origin, Existing):

@@ -2,20 +2,15 @@
 
 import gc
 from collections import defaultdict
+from logging import Logger
 from types import CodeType, FunctionType, ModuleType
 from typing import NamedTuple
 
 from zlb.kernels.copies.bulk_selection import SCALARS, select_kinds, select_new
-from zlb.kernels.state.inspection import (
-    find_memory,
-    is_array,
-    is_buffer,
-    is_buffer_kind,
-    list_members,
-)
+from zlb.kernels.state.inspection import find_memory, is_array, is_buffer, is_buffer_kind, list_members
 from zlb.kernels.state.values import Existing, Value
 
-OPAQUE = ModuleType, type, FunctionType, CodeType
+OPAQUE = ModuleType, type, FunctionType, CodeType, Logger
 """What these refer to is not part of the data that holds them."""
 MEMBERS_MAX = 64
 """The members of a larger container are not told apart."""
@@ -26,6 +21,7 @@ class Reached(NamedTuple):
 
     addresses: set[int]
     kinds: set[type]
+    """The classes of all but the object itself."""
     functions: list[object]
 
 
@@ -68,7 +64,6 @@ class Reach:
         found = Reached(set(), set(), [])
         level = [whole.value]
         while level:  # one level at a time, without a step in Python for each of a million objects
-            found.kinds.update(set(map(type, level)) - SCALARS)
             opaque = select_kinds(level, lambda kind: issubclass(kind, OPAQUE))
             found.addresses.update(map(id, opaque))
             found.functions.extend(set(select_kinds(opaque, lambda kind: kind is FunctionType)))
@@ -77,5 +72,6 @@ class Reach:
             buffers = select_kinds(level, is_buffer_kind)
             others = select_kinds(level, lambda kind: not is_buffer_kind(kind))
             level = [*map(find_memory, buffers), *gc.get_referents(*others)]
+            found.kinds.update(set(map(type, level)) - SCALARS)
         self._found[whole.address] = found
         return found

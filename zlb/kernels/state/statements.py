@@ -1,6 +1,7 @@
 """Follows statements. Where branches meet, a place counts as stored only if each has stored it."""
 
 import ast
+import sys
 from collections.abc import Sequence
 from functools import partial
 
@@ -8,18 +9,8 @@ from zlb.kernels.state.attributes import Attributes
 from zlb.kernels.state.expressions import Expressions
 from zlb.kernels.state.flow import Flow
 from zlb.kernels.state.items import Items
-from zlb.kernels.state.syntax import (
-    may_leave,
-    may_suppress,
-    returns_hit,
-)
-from zlb.kernels.state.values import (
-    COMPUTED,
-    NOTHING,
-    Closure,
-    Value,
-    join,
-)
+from zlb.kernels.state.syntax import may_leave, may_suppress, returns_hit
+from zlb.kernels.state.values import COMPUTED, NOTHING, Closure, Existing, Value, join
 
 
 class Statements:
@@ -52,11 +43,8 @@ class Statements:
                     self._expressions.assign(target, COMPUTED)
             case ast.FunctionDef(name):
                 self._expressions.assign(ast.Name(name), Value.of(Closure(node, frame)))
-            case ast.Import(aliases) | ast.ImportFrom(names=aliases):
-                for alias in aliases:
-                    self._expressions.assign(
-                        ast.Name((alias.asname or alias.name).partition(".")[0]), COMPUTED
-                    )
+            case ast.Import() | ast.ImportFrom():
+                self._run_import(node)
             case ast.Return(value):
                 self._flow.note("result", self._expressions.evaluate(value))
                 self._flow.note("conditions", NOTHING)
@@ -75,7 +63,7 @@ class Statements:
                 return self._branch(self._expressions.test(test), [body, otherwise])
             case ast.While(test, body, otherwise):
                 condition = self._expressions.test(test)
-                self._branch(condition, [[*body, ast.Expr(test)], []])
+                self._branch(condition, [[*body, ast.If(test, [], [])], []])
                 self._branch(condition, [otherwise, []])
             case ast.For(target, iterable, body, otherwise):
                 item = self._items.iterate(self._expressions.evaluate(iterable), node)
@@ -92,6 +80,17 @@ class Statements:
                 self._flow.discarded.add(value)
                 self._expressions.evaluate(value)
         return True
+
+    def _run_import(self, node: ast.Import | ast.ImportFrom) -> None:
+        """Nothing is known of a module that the program has not imported yet."""
+        for alias in node.names:
+            variable = alias.asname or alias.name.partition(".")[0]
+            if isinstance(node, ast.Import):
+                imported = _find_module(alias.name if alias.asname else variable)
+            else:
+                module = COMPUTED if node.level else _find_module(node.module or "")
+                imported = self._attributes.read_attribute(module, alias.name, alias)
+            self._flow.store_variable(variable, imported)
 
     def _branch(self, condition: Value, branches: Sequence[Sequence[ast.stmt]]) -> bool:
         before, outer = self._memory.stored, self._flow.condition
@@ -149,3 +148,7 @@ class Statements:
                 ends.append(memory.stored)
         memory.stored = frozenset.intersection(*ends) if ends else before
         return self.run(node.finalbody) and bool(ends)
+
+
+def _find_module(name: str) -> Value:
+    return Value.of(Existing.of(sys.modules[name], name)) if name in sys.modules else COMPUTED

@@ -6,11 +6,11 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from zlb.kernels.copies.bulk_selection import SCALARS
-from zlb.kernels.state.inspection import (
-    read_fields,
-)
+from zlb.kernels.state.inspection import read_fields
 
 ANY_KEY = ("any",)
+POSITION = object()
+"""The key of how far an iterator, a stream or a generator of random numbers has come."""
 
 
 @dataclass(frozen=True)
@@ -37,6 +37,8 @@ class Made:
     site: Hashable
     frame: Any
     kind: type | None = None
+    maker: object = None
+    """The library's class that was called to make them, if any."""
 
 
 @dataclass(frozen=True)
@@ -81,6 +83,11 @@ class Value(NamedTuple):
     @classmethod
     def of(cls, *origins: Origin) -> Value:
         return cls(frozenset(origins))
+
+    @classmethod
+    def left_in(cls, place: Place) -> Value:
+        """Return a dependence on what an earlier integer has left in a place."""
+        return cls(sources=frozenset([place]))
 
     def depending_on(self, *others: Value) -> Value:
         return Value(self.origins, self.sources.union(*(other.sources for other in others)))
