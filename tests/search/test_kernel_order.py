@@ -81,8 +81,13 @@ def test_a_draw_from_a_modules_generator_depends_on_the_earlier_draws(load, body
 
 @pytest.mark.parametrize(
     ("main", "needs_order"),
-    [({"__file__": json.__file__}, False), ({"__file__": __file__}, True), ({}, True)]
-    + [({"_ih": ["x = 1"]}, False), ({"_ih": ["random.seed(1)"]}, True)],
+    [
+        ({"__file__": json.__file__}, False),
+        ({"__file__": __file__}, True),
+        ({}, True),
+        ({"_ih": ["x = 1"]}, False),
+        ({"_ih": ["random.seed(1)"]}, True),
+    ],
 )
 def test_any_draws_will_do_unless_the_program_may_have_chosen_a_seed(load, monkeypatch, main, needs_order):
     module = types.ModuleType("__main__")

@@ -21,6 +21,7 @@ GROWING = "state = collections.defaultdict(int)"
 SORTER = "graphlib.TopologicalSorter({i + 1: [i] for i in range(9999)})"
 TAKE_READY = "(ready,) = {0}.get_ready()\n{0}.done(ready)\nreturn ready % 9 == 0"
 DEFLATE = "return len({0}.compress(b'%d' % n) + {0}.flush(zlib.Z_SYNC_FLUSH)) == 9"
+LAZY = "global state\nif state is None:\n    state = [i * i for i in range(9)]\n"
 CARRIED = {
     "count": ("state = 0", "global state\nif n % 3 == 0:\n    state += 1\n    return state == 80"),
     "sum": ("state = 0.0", "global state\nstate = state + n\nreturn state % 11 == 0"),
@@ -328,8 +329,67 @@ CARRIED = {
         "state = set()",
         "size = len(state)\nstate.clear()\nstate.update(str(n))\nreturn size == 2",
     ),
+    "first table changed": ("state = None", f"{LAZY}state[0] += 1\nreturn state[0] % 9 == 0"),
+    "first table dropped": (
+        "state = None",
+        f"{LAZY}size = len(state)\nif n % 5 == 0:\n    state = [1]\nreturn size == 9",
+    ),
+    "table built earlier": ("state = [[]]", f"{LAZY}state[0].append(n)\nreturn len(state[0]) % 9 == 0"),
+    "first integer": (
+        "state = None",
+        "global state\nis_first = False\nif state is None:\n    state = is_first = True\nreturn is_first",
+    ),
+    "return at first": ("state = None", "global state\nif state is None:\n    state = 1\n    return True"),
+    "read before the first use": (
+        "state = None",
+        "global state\nis_first = state is None\nif state is None:\n    state = 1\nreturn is_first",
+    ),
+    "first use reads a field": (
+        "state = state_last = None\ndef fill():\n    global state\n    if state is None:\n        state = state_last",
+        "global state_last\nstate_last = n\nfill()\nreturn n == state + 5",
+    ),
+    "first use changes a field": (
+        "state = state_last = None\ndef fill():\n    global state, state_last\n    if state is None:\n        state = state_last = 7",
+        "global state_last\nstate_last = 1\nfill()\nreturn state_last == 7",
+    ),
+    "first use changes a new list": (
+        "state = rows = None\ndef fill():\n    global state\n    if state is None:\n"
+        "        state = 1\n        rows.append(1)",
+        "global rows\nrows = []\nfill()\nreturn len(rows)",
+    ),
+    "first use of two": (
+        "state = None\ndef table(size):\n    global state\n    if state is None:\n        state = size\n"
+        "    return state",
+        "return (table(3) if n % 2 else table(4)) == 3",
+    ),
+    "first use of another's flag": (
+        "state = 1\nstate_late = 0",
+        "global state, state_late\nif state is None:\n    state_late = 1\nif n == 7:\n    state = None\nreturn state_late",
+    ),
+    "first use fills a growing list": (
+        "state = []",
+        "if not state:\n    state.append(1)\nstate.append(n)\nreturn len(state) % 9 == 0",
+    ),
 }
 INDEPENDENT = {
+    "table on first use": ("state = None", f"{LAZY}return any(state[i] == n for i in range(9))"),
+    "table that is built already": ("state = [4]", f"{LAZY}return state[0] == n"),
+    "table of a helper": (
+        "A = B = None\ndef build(size):\n    rows = []\n    for i in range(size):\n        rows.append(i)\n"
+        "    return rows\ndef table():\n    global A, B\n    if A is None:\n        size = 9\n"
+        "        A, B = build(size), {}\n        for i in A:\n            B[i] = i\n    return A",
+        "if n % 2:\n    return table()[3] == n\nreturn table()[n % 9] + B[4] == 8",
+    ),
+    "table that is filled in place": (
+        "FIB = []",
+        "if not FIB:\n    FIB.extend([0, 1])\n    for i in range(9):\n        FIB.append(FIB[-1] + FIB[-2])\n"
+        "return n in FIB",
+    ),
+    "table of an object": (
+        "class Box:\n    rows = None\n    def get(self):\n        if self.rows is None:\n"
+        "            self.rows = list(range(9))\n        return self.rows\nbox = Box()",
+        "return n in box.get()",
+    ),
     "items of a defaultdict": (
         "TABLE = collections.defaultdict(list, {3: [1]})",
         "return len(TABLE[n % 9]) == 1 and TABLE[3][0] == 1",

@@ -4,6 +4,7 @@ The interpreter. Each file uses those below it, and reaches those above only thr
 
     carried_state.py    the question, and the loop that follows the kernel until nothing new is learned
     statements.py       branches, loops and handlers
+    first_use.py        the branch that builds a table on first use
     expressions.py      expressions and assignments
     calls.py            what a call reaches; the user's functions
     library_calls.py    the functions and methods of libraries

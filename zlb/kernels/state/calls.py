@@ -158,6 +158,7 @@ class Calls:
         if key not in self._flow.frames:
             self._flow.frames[key] = Frame(function, outer, list_own_names(definition))
         frame = self._flow.frames[key]
+        frame.definition = definition
         frame.is_kernel = self._flow.frame is self._flow.outside
         callers = self._flow.callers_condition
         memory.grow(frame.notes, "callers", callers.depending_on(self._flow.find_conditions()))
@@ -165,7 +166,7 @@ class Calls:
         caller, condition, exits = self._flow.frame, self._flow.condition, frame.exits
         self._flow.frame, self._flow.condition, frame.exits = frame, NOTHING, []
         self._pass_arguments(definition, outer is None, call)
-        visit = frame, memory.stored, self._flow.is_last, memory.is_in_cache
+        visit = frame, memory.stored, self._flow.is_last, memory.is_in_cache, memory.setup
         if visit not in self._followed:
             self._followed[visit] = memory.stored  # for recursion
             body = [ast.Return(definition.body)] if isinstance(definition, ast.Lambda) else definition.body

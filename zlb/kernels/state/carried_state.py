@@ -23,6 +23,7 @@ from zlb.kernels.functions.user_function import UserFunction
 from zlb.kernels.state.attributes import Attributes
 from zlb.kernels.state.calls import Calls
 from zlb.kernels.state.expressions import Expressions
+from zlb.kernels.state.first_use import FirstUses
 from zlb.kernels.state.flow import Flow
 from zlb.kernels.state.items import Items
 from zlb.kernels.state.library_calls import LibraryCalls
@@ -53,7 +54,7 @@ class _Analysis:
         library = LibraryCalls(flow, attributes, items, self)
         calls = Calls(flow, attributes, items, library, self)
         expressions = Expressions(flow, attributes, items, calls)
-        statements = Statements(flow, attributes, items, expressions)
+        statements = Statements(flow, attributes, items, expressions, FirstUses(flow, self))
         self._flow = flow
         self._calls = calls
         self._expressions = expressions

@@ -6,6 +6,7 @@ from types import FunctionType
 from typing import Any, Protocol, cast
 
 from zlb.kernels.copies.bulk_selection import SCALARS
+from zlb.kernels.functions.sources import Definition
 from zlb.kernels.state.inspection import read_cell
 from zlb.kernels.state.library_objects import LibraryObjects
 from zlb.kernels.state.memory import KernelMemory
@@ -29,6 +30,8 @@ class Frame:
     def __init__(self, function: FunctionType, outer: Frame | None, own_names: Iterable[str]) -> None:
         self.function = function
         self.outer = outer
+        self.definition: Definition | None = None
+        """None for a comprehension, and for a function without source."""
         self.is_kernel = False
         """Whether its result is that of the integer."""
         self.own_names = set(own_names)

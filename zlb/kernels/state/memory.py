@@ -1,10 +1,20 @@
 """The stores and reads of one integer of a kernel, as the analysis follows them."""
 
 from collections.abc import Hashable
+from dataclasses import dataclass, field
 
 from zlb.kernels.state.inspection import is_buffer
 from zlb.kernels.state.reach import Reach
 from zlb.kernels.state.values import ANY_KEY, NOTHING, Existing, Made, Origin, Place, Value, join, may_be_same
+
+
+@dataclass(eq=False)
+class Setup:
+    """A block that builds a table on first use: see `first_use.py`."""
+
+    places: set[Place] = field(default_factory=set)
+    """Those to which it stores."""
+    is_disproved: bool = False
 
 
 class KernelMemory:
@@ -18,6 +28,10 @@ class KernelMemory:
         """Set when something new is learned, so that earlier statements must be followed again."""
         self._written: dict[Place, Value] = {}
         """The places of existing objects."""
+        self._writers: set[tuple[Place, Setup | None]] = set()
+        """Those places again, each with the block that stores there. None is the rest of the kernel."""
+        self.setup: Setup | None = None
+        """The one that the present statement is part of."""
         self._made: dict[Made, dict[Hashable, Value]] = {}
         """The contents of the kernel's own objects, by key."""
         self._asked_keys: dict[Existing | Made, Value] = {}
@@ -25,7 +39,7 @@ class KernelMemory:
         self.is_in_cache = False
         """Whether the present statement runs only to fill a `functools.cache`."""
         self._kept: dict[Made, Place] = {}
-        """The kernel's own objects that outlast an integer, each with the cache that holds it."""
+        """The kernel's own objects that outlast an integer, each with the cache or the variable that holds it."""
 
     def grow[K](self, values: dict[K, Value], key: K, value: Value) -> None:
         joined = join([values.get(key, NOTHING), value])
@@ -35,13 +49,16 @@ class KernelMemory:
     def write(self, place: Place, value: Value, is_sure: bool = False) -> None:
         """If it `is_sure`, this replaces what the place held: with `ANY_KEY`, all that its owner held."""
         if isinstance(place.owner, Made):
-            if not self.is_in_cache:
-                value = value.depending_on(self.read_keeper(place.owner))
+            value = value.depending_on(self._find_keeper(place.owner))
             self.grow(self._made.setdefault(place.owner, {}), place.key, value)
             return
         if self.is_in_cache:
             return
         self.grow(self._written, place, value)
+        self.has_grown |= (place, self.setup) not in self._writers
+        self._writers.add((place, self.setup))
+        if self.setup:
+            self.setup.places.add(place)
         if is_sure and not place.owner.is_deep:
             self.stored |= {place}
 
@@ -50,7 +67,7 @@ class KernelMemory:
         if self.is_in_cache:
             return
         if isinstance(owner, Made):
-            key = key.depending_on(self.read_keeper(owner))
+            key = key.depending_on(self._find_keeper(owner))
         self.grow(self._asked_keys, owner, key)
 
     def read_keys(self, whole: Existing | Made) -> Value:
@@ -70,9 +87,20 @@ class KernelMemory:
             return owner.is_deep or not whole.is_deep
         return self.reach.holds(whole, owner) or (owner.is_deep and self.reach.holds(owner, whole))
 
-    def read_keeper(self, made: Made) -> Value:
-        """Return a dependence on the cache that holds an object, if one does."""
-        return Value.left_in(self._kept[made]) if made in self._kept else NOTHING
+    def _find_keeper(self, made: Made) -> Value:
+        """Return a dependence on what keeps an object for later integers, unless the object is still being built."""
+        keeper = self._kept.get(made)
+        if keeper is None or self.is_in_cache or (self.setup and keeper in self.setup.places):
+            return NOTHING
+        return Value.left_in(keeper)
+
+    def is_only_writer(self, setup: Setup) -> bool:
+        others = (place for place, writer in self._writers if writer is not setup)
+        return not any(self._may_overlap(place, other) for other in others for place in setup.places)
+
+    def keep_written(self, setup: Setup) -> None:
+        for place in setup.places:
+            self.keep(self._written[place], place)
 
     def keep(self, value: Value, cache: Place) -> None:
         """Note that later integers get the very objects in `value`, and all that these hold."""
@@ -102,7 +130,10 @@ class KernelMemory:
         value = join(self._written[one] for one in found)
         if key != ANY_KEY and self.is_stored(place):
             return value
-        return value.depending_on(Value(sources=frozenset(one for one in found if not self.is_stored(one))))
+        sources = frozenset(one for one in found if not self.is_stored(one))
+        if sources and self.setup:
+            self.setup.is_disproved = True
+        return value.depending_on(Value(sources=sources))
 
     def read_whole(self, value: Value) -> Value:
         """Return a number or a text that is computed from all that `value` holds."""

@@ -7,6 +7,7 @@ from functools import partial
 
 from zlb.kernels.state.attributes import Attributes
 from zlb.kernels.state.expressions import Expressions
+from zlb.kernels.state.first_use import FirstUses
 from zlb.kernels.state.flow import Flow
 from zlb.kernels.state.items import Items
 from zlb.kernels.state.syntax import may_leave, may_suppress, returns_hit
@@ -16,11 +17,19 @@ from zlb.kernels.state.values import COMPUTED, NOTHING, Closure, Existing, Value
 class Statements:
     """Runs blocks of statements."""
 
-    def __init__(self, flow: Flow, attributes: Attributes, items: Items, expressions: Expressions) -> None:
+    def __init__(
+        self,
+        flow: Flow,
+        attributes: Attributes,
+        items: Items,
+        expressions: Expressions,
+        first_uses: FirstUses,
+    ) -> None:
         self._flow = flow
         self._attributes = attributes
         self._items = items
         self._expressions = expressions
+        self._first_uses = first_uses
         self._memory = flow.memory
 
     def run(self, statements: Sequence[ast.stmt]) -> bool:
@@ -59,11 +68,11 @@ class Statements:
                 return False
             case ast.Assert(test):
                 self._flow.fail(self._expressions.test(test))
-            case ast.If(test, body, otherwise):
+            case ast.If(test, body, otherwise) if not self._first_uses.run(node):
                 return self._branch(self._expressions.test(test), [body, otherwise])
             case ast.While(test, body, otherwise):
                 condition = self._expressions.test(test)
-                self._branch(condition, [[*body, ast.If(test, [], [])], []])
+                self._branch(condition, [[*body, ast.Assign([], test)], []])
                 self._branch(condition, [otherwise, []])
             case ast.For(target, iterable, body, otherwise):
                 item = self._items.iterate(self._expressions.evaluate(iterable), node)

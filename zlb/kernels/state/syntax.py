@@ -105,3 +105,44 @@ def returns_hit(statements: Sequence[ast.stmt]) -> bool:
             nodes = (node for statement in others for node in ast.walk(statement))
             return not any(isinstance(node, ast.Return | ast.Break | ast.Continue) for node in nodes)
     return False
+
+
+def find_guarded(node: ast.If) -> ast.expr | None:
+    """Return the `x` of `if x is None:` or `if not x:`, if that is a variable or an attribute, without an `else`."""
+    match node:
+        case ast.If(
+            ast.Compare(guarded, [ast.Is()], [ast.Constant(None)]) | ast.UnaryOp(ast.Not(), guarded), _, []
+        ):
+            root = guarded
+            while isinstance(root, ast.Attribute):
+                root = root.value
+            return guarded if isinstance(root, ast.Name) else None
+    return None
+
+
+def has_jump(statement: ast.stmt) -> bool:
+    """Return whether it may be left before its end, or binds a name other than by assignment."""
+    kinds = ast.Return, ast.Raise, ast.Yield, ast.YieldFrom, ast.FunctionDef, ast.ClassDef, ast.Match
+    return _breaks(statement) or any(isinstance(node, kinds) for node in ast.walk(statement))
+
+
+def _breaks(node: ast.AST) -> bool:
+    """Return whether it ends a round of a loop that is around it."""
+    if isinstance(node, ast.For | ast.While):
+        return any(map(_breaks, node.orelse))
+    return isinstance(node, ast.Break | ast.Continue) or any(map(_breaks, ast.iter_child_nodes(node)))
+
+
+def list_variables(node: ast.AST, without: ast.AST | None = None) -> list[ast.Name]:
+    """Return each mention of a variable or a parameter, except for the own variables of comprehensions."""
+    if node is without:
+        return []
+    if isinstance(node, ast.Name):
+        return [node]
+    if isinstance(node, ast.arg):
+        return [ast.Name(node.arg, ast.Store())]
+    names = [name for child in ast.iter_child_nodes(node) for name in list_variables(child, without)]
+    if not isinstance(node, ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp):
+        return names
+    own = {name for loop in node.generators for name in list_bound(loop.target)}
+    return [*list_variables(node.generators[0].iter), *(name for name in names if name.id not in own)]
