@@ -11,6 +11,7 @@ from zlb.calls.packing.kernel_snapshots import take_snapshot
 ROW = "class Row:\n    def __init__(self, n):\n        self.n, self.cells = n, [n] * 40\n"
 ROWS = "ROWS = [Row(n) for n in range(1000)]\n"
 SLOTS = ROW.replace("    def", "    __slots__ = 'n', 'cells'\n    def")
+NAMED = "import collections\nRow = collections.namedtuple('Row', 'n')\n"
 FROZEN = "import dataclasses\n@dataclasses.dataclass(frozen=True)\nclass Row:\n    n: int\n"
 
 
@@ -22,6 +23,16 @@ FROZEN = "import dataclasses\n@dataclasses.dataclass(frozen=True)\nclass Row:\n 
         (FROZEN + "ROWS = {Row(n): n for n in range(1000)}", "ROWS[Row(7)]", True),
         (ROW + ROWS + "Z = ROWS[5].cells", "ROWS[5].cells is Z", True),
         (ROW + ROWS + "ROWS[0].cells = ROWS", "ROWS[0].cells is ROWS", True),
+        (NAMED + ROWS + "Z = ROWS[5]", "type(ROWS[5]) is Row, ROWS[5].n, ROWS[5] is Z, repr(Row(1))", True),
+        (NAMED + ROWS + "Row.__getnewargs__ = lambda row: (0,)", "ROWS[5].n", False),
+        (
+            NAMED
+            + "class Row(Row):\n    def __new__(cls, n):\n        return tuple.__new__(cls, [n + 1])\n"
+            + ROWS,
+            "ROWS[5].n",
+            False,
+        ),
+        (ROW + ROWS + "ROWS[0].n = ROWS[1]\nROWS[1].n = ROWS[0]", "ROWS[0].n.n is ROWS[0]", True),
         (ROW + ROWS + "A = ROWS[5].cells", "ROWS[5].cells is A", False),
         (ROW + ROWS + "Row.shared = ROWS[5].cells", "ROWS[5].cells is ROWS[0].shared", False),
         (ROW + ROWS + "Z = vars(ROWS[5])", "vars(ROWS[5]) is Z", False),
@@ -35,8 +46,8 @@ def test_the_copy_computes_what_the_original_does(monkeypatch, setup, expression
     monkeypatch.setitem(sys.modules, "tables", module)
     exec(f"import zlb\n{setup}\n@zlb.kernel\ndef puzzle(n):\n    return {expression}", vars(module))
     reduced = []
-    reduce = KernelPickler._reduce_instance
-    monkeypatch.setattr(KernelPickler, "_reduce_instance", lambda *both: reduced.append(1) or reduce(*both))
+    reduce = KernelPickler.reducer_override
+    monkeypatch.setattr(KernelPickler, "reducer_override", lambda *both: reduced.append(1) or reduce(*both))
     snapshot = take_snapshot(module.puzzle)
     assert snapshot.copy is not None, snapshot.uncopied
     assert snapshot.kernel(0) == snapshot.copy.load().kernel(0) == module.puzzle(0)

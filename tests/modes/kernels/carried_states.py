@@ -349,7 +349,8 @@ CARRIED = {
         "global state_last\nstate_last = n\nfill()\nreturn n == state + 5",
     ),
     "first use changes a field": (
-        "state = state_last = None\ndef fill():\n    global state, state_last\n    if state is None:\n        state = state_last = 7",
+        "state = state_last = None\ndef fill():\n    global state, state_last\n"
+        "    if state is None:\n        state = state_last = 7",
         "global state_last\nstate_last = 1\nfill()\nreturn state_last == 7",
     ),
     "first use changes a new list": (
@@ -364,7 +365,8 @@ CARRIED = {
     ),
     "first use of another's flag": (
         "state = 1\nstate_late = 0",
-        "global state, state_late\nif state is None:\n    state_late = 1\nif n == 7:\n    state = None\nreturn state_late",
+        "global state, state_late\nif state is None:\n    state_late = 1\n"
+        "if n == 7:\n    state = None\nreturn state_late",
     ),
     "first use fills a growing list": (
         "state = []",

@@ -42,11 +42,11 @@ from zlb.calls.packing.process_state import reduce_singleton, refer
 from zlb.calls.program.common.snapshots import CachedFunction
 from zlb.kernels.copies import rebuilding
 from zlb.kernels.copies.buffers import group_buffers, is_buffer
-from zlb.kernels.copies.bulk_selection import select_kinds
+from zlb.kernels.copies.bulk_selection import Objects
 from zlb.kernels.copies.change_watch import MUTATORS
 from zlb.kernels.copies.filled_caches import fill_caches, make_fillable, read_entries
 from zlb.kernels.copies.kernel_copy import KernelCopy, Slot, make_id
-from zlb.kernels.copies.plain_tables import find_plain_table
+from zlb.kernels.copies.plain_tables import find_constructor, find_plain_table
 from zlb.kernels.copies.process_ties import read_names
 from zlb.kernels.copies.stand_ins import keep_reprs, make_set
 from zlb.kernels.functions.user_function import UserFunction
@@ -129,7 +129,7 @@ class KernelPickler(_BarePickler):
         self._stand_ins: dict[int, tuple[object, object]] = {}
         """By id: a value, and its persistent id."""
         self._in_tables: list[Any] = []
-        """The lists, tuples and dicts that were pickled without hooks."""
+        """The lists, tuples and dicts that were pickled without hooks, and may be met again."""
         self._long_in_tables: set[int] = set()
         """The ids of those that would otherwise get a stand-in."""
         self._namespaces: dict[int, _Namespace] = {}
@@ -197,23 +197,25 @@ class KernelPickler(_BarePickler):
     def _dump_if_table(self, value: object) -> None:
         """Hooks take longer than the pickling of a small object. Later pickles find the table in the memo."""
         table = find_plain_table(value, self._is_plain_data)
-        if table is None or not self._stand_ins.keys().isdisjoint(map(id, table.containers)):
+        if table is None or not self._stand_ins.keys().isdisjoint(map(id, table.shared)):
             return
-        kinds = list(dict.fromkeys(map(type, table.instances)))
+        kinds = sorted(table.instances.kinds, key=operator.attrgetter("__module__", "__qualname__"))
         self.dump(tuple(kinds))
-        if not self._stand_ins.keys().isdisjoint(map(id, table.containers)):  # a class holds one of them
+        for constructor in filter(None, map(find_constructor, kinds)):  # loading the table calls it
+            for name in sorted(read_names(constructor.__code__).variables):
+                self._dump_variable(self._find_namespace(constructor.__globals__), name)
+        if not self._stand_ins.keys().isdisjoint(map(id, table.shared)):  # a class holds one of them
             return
         self._dump_without_hooks(value)
-        self._in_tables += table.containers
-        self._long_in_tables.update(
-            map(id, compress(table.containers, map(LONG.__le__, map(len, table.containers))))
-        )
-        self.anonymous += select_kinds(table.instances, _has_default_repr)
+        self._in_tables += table.shared
+        self._long_in_tables.update(map(id, compress(table.shared, map(LONG.__le__, map(len, table.shared)))))
+        self.anonymous += table.instances.select(_has_default_repr).values
         self.is_hashed_by_address |= any(map(_has_default_hash, kinds))
 
     def _is_plain_data(self, kind: type) -> bool:
         is_data = self._is_own(kind.__module__) and not hasattr(kind, "checker")
-        return is_data and self._is_plain(kind) and kind not in copyreg.dispatch_table
+        is_plain = self._is_plain(kind) or find_constructor(kind) is not None
+        return is_data and is_plain and kind not in copyreg.dispatch_table
 
     def _dump_without_hooks(self, value: object) -> None:
         self.__class__ = _BarePickler  # type: ignore[assignment]
@@ -224,8 +226,10 @@ class KernelPickler(_BarePickler):
 
     def _dump_reprs(self) -> None:
         """An address is much smaller than its text, which is made only if the kernel asks for one."""
-        for kind in dict.fromkeys(map(type, self.anonymous)):
-            instances = select_kinds(self.anonymous, partial(operator.is_, kind))
+        kinds = dict.fromkeys(map(type, self.anonymous))
+        anonymous = Objects(self.anonymous, set(kinds))
+        for kind in kinds:
+            instances = anonymous.select(partial(operator.is_, kind)).values
             first = object.__repr__(instances[0])
             template = first.replace("%", "%%").replace(hex(id(instances[0])), "%#x")
             texts: object

@@ -1,11 +1,11 @@
 """Recognises a large table of plain objects, which `pickle` copies rightly without a step in Python for each."""
 
 import gc
-import sys
 from collections.abc import Callable
+from types import FunctionType
 from typing import Any, NamedTuple
 
-from zlb.kernels.copies.bulk_selection import SCALARS, select_kinds, select_new
+from zlb.kernels.copies.bulk_selection import SCALARS, Objects, count_references
 
 OBJECTS_MIN = 1000
 CONTAINERS = frozenset({list, tuple, dict})
@@ -17,10 +17,11 @@ PICKLING_METHODS = frozenset(
 
 
 class PlainTable(NamedTuple):
-    """All that one value leads to."""
+    """What one value leads to."""
 
-    instances: list[Any]
-    containers: list[Any]
+    instances: Objects
+    shared: list[Any]
+    """The containers that something outside of the table may hold too."""
 
 
 def find_plain_table(root: object, is_plain: Callable[[type], bool]) -> PlainTable | None:
@@ -28,44 +29,64 @@ def find_plain_table(root: object, is_plain: Callable[[type], bool]) -> PlainTab
 
     An instance whose `__dict__` is also held elsewhere is not plain, as `pickle` would give its copy another.
     """
-    table = PlainTable([], [])
-    seen: set[int] = set()
-    level = [root]
-    while level := select_kinds(level, lambda kind: kind not in SCALARS):
-        level = select_new(level, seen)
-        containers = select_kinds(level, CONTAINERS.__contains__)
-        instances = select_kinds(level, lambda kind: kind not in CONTAINERS)
-        kinds = set(map(type, instances))
-        if not all(is_plain(kind) and _leaves_pickling_alone(kind) for kind in kinds):
+    all_instances = Objects([])
+    seen: dict[int, Any] = {}
+    count = 0
+    level = Objects([root])
+    while (level := level.select(lambda kind: kind not in SCALARS)).values:
+        level.drop_seen(seen)
+        instances = level.select(lambda kind: kind not in CONTAINERS)
+        if not all(is_plain(kind) and _leaves_pickling_alone(kind) for kind in instances.kinds):
             return None
-        fields = list(map(vars, select_kinds(instances, lambda kind: bool(kind.__dictoffset__))))
-        if fields and _count_holders(fields) > _count_holders([{}]) + 1:
+        members = gc.get_referents(*level.select(CONTAINERS.__contains__).values)
+        if not _add_attributes(instances, members):
             return None
-        table.instances.extend(instances)
-        table.containers.extend(containers)
-        with_slots = select_kinds(
-            instances, lambda kind: any("__slots__" in vars(one) for one in kind.__mro__)
-        )
-        slots = select_kinds(gc.get_referents(*with_slots), lambda kind: not issubclass(kind, type))
-        if any(kind.__dictoffset__ for kind in set(map(type, with_slots))) or _has_classes(with_slots):
-            return None
-        level = [*gc.get_referents(*containers, *fields), *slots]
-    return table if len(seen) >= OBJECTS_MIN else None
+        count += len(level.values)
+        all_instances.values += instances.values
+        all_instances.kinds |= instances.kinds
+        level = Objects(members)
+        del members  # or `drop_seen` would take that list for a holder
+    if count < OBJECTS_MIN:
+        return None
+    shared = Objects(list(seen.values())).select(CONTAINERS.__contains__)
+    return PlainTable(all_instances, shared.values)
 
 
-def _has_classes(instances: list[Any]) -> bool:
-    """Return whether a slot holds a class. Each instance also refers to its own."""
-    return len(select_kinds(gc.get_referents(*instances), lambda kind: issubclass(kind, type))) > len(
-        instances
-    )
+def _add_attributes(instances: Objects, members: list[Any]) -> bool:
+    """Return False if the copy would differ."""
+    with_slots = instances.select(_has_slots)
+    if any(kind.__dictoffset__ for kind in with_slots.kinds):
+        return False
+    fields = list(map(vars, instances.select(lambda kind: bool(kind.__dictoffset__)).values))
+    if count_references(fields) > count_references([{}]) + 1:
+        return False
+    referents = Objects(gc.get_referents(*with_slots.values))
+    slots = referents.select(lambda kind: not issubclass(kind, type)).values
+    if len(referents.values) - len(slots) > len(with_slots.values):
+        return False  # a slot holds a class; each instance also refers to its own
+    members += slots
+    members += gc.get_referents(*fields)
+    return True
 
 
-def _count_holders(dicts: list[Any]) -> int:
-    return max(map(sys.getrefcount, dicts))
+def _has_slots(kind: type) -> bool:
+    return any("__slots__" in vars(base) for base in kind.__mro__)
+
+
+def find_constructor(kind: type) -> FunctionType | None:
+    """Return the `__new__` that `namedtuple` has written for a class, which only makes the tuple."""
+    constructor: object = kind.__new__
+    if kind.__base__ is not tuple or type(constructor) is not FunctionType:
+        return None
+    is_generated = str(constructor.__globals__.get("__name__")).startswith("namedtuple_")
+    return constructor if is_generated else None
 
 
 def _leaves_pickling_alone(kind: type) -> bool:
     hooks = PICKLING_METHODS
-    if not any("__slots__" in vars(base) for base in kind.__mro__):  # only slots are set by their names
+    if not _has_slots(kind):  # only slots are set by their names
         hooks -= {"__setattr__"}
+    if find_constructor(kind):
+        is_unchanged = getattr(vars(kind).get("__getnewargs__"), "__module__", "") == "collections"
+        return is_unchanged and hooks.intersection(vars(kind)) == {"__new__", "__getnewargs__"}
     return all(hooks.isdisjoint(vars(base)) for base in kind.__mro__[:-1])

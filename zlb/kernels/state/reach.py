@@ -1,12 +1,16 @@
 """Finds the objects that an existing one leads to, so that a store by one route is seen by another."""
 
 import gc
+import operator
 from collections import defaultdict
+from collections.abc import Iterator
+from functools import cached_property
+from itertools import compress
 from logging import Logger
 from types import CodeType, FunctionType, ModuleType
-from typing import NamedTuple
+from typing import Any
 
-from zlb.kernels.copies.bulk_selection import SCALARS, select_kinds, select_new
+from zlb.kernels.copies.bulk_selection import SCALARS, Objects
 from zlb.kernels.state.inspection import find_memory, is_array, is_buffer, is_buffer_kind, list_members
 from zlb.kernels.state.values import Existing, Value
 
@@ -16,13 +20,45 @@ MEMBERS_MAX = 64
 """The members of a larger container are not told apart."""
 
 
-class Reached(NamedTuple):
-    """What one object leads to."""
+class Reached:
+    """What one object leads to. Most kernels ask only for the classes, so the addresses take a walk of their own."""
 
-    addresses: set[int]
-    kinds: set[type]
-    """The classes of all but the object itself."""
-    functions: list[object]
+    def __init__(self, whole: object) -> None:
+        self._whole = whole
+        self.kinds: set[type] = set()
+        """The classes of all but the object itself."""
+        self.functions: set[object] = set()
+        for depth, level in enumerate(_walk_levels(whole)):
+            if depth > 0:
+                self.kinds |= level.kinds
+            self.functions.update(level.select(lambda kind: kind is FunctionType).values)
+
+    @cached_property
+    def addresses(self) -> set[int]:
+        addresses: set[int] = set()
+        for level in _walk_levels(self._whole):
+            addresses.update(map(id, level.values))
+        return addresses
+
+
+def _walk_levels(whole: object) -> Iterator[Objects]:
+    """Yield an object, then what that refers to, and so on, without scalars."""
+    seen: dict[int, Any] = {}
+    level = Objects([whole])
+    while (level := level.select(lambda kind: kind not in SCALARS)).values:
+        level.drop_seen(seen)
+        yield level
+        level = Objects(_list_referents(level))
+
+
+def _list_referents(level: Objects) -> list[Any]:
+    buffers = level.select(is_buffer_kind)
+    others = level.select(lambda kind: not is_buffer_kind(kind) and not issubclass(kind, OPAQUE))
+    memories = list(map(find_memory, buffers.values))
+    are_views = map(operator.is_not, memories, buffers.values, strict=True)
+    referents = gc.get_referents(*others.values)
+    referents += compress(memories, are_views)
+    return referents
 
 
 class Reach:
@@ -39,7 +75,7 @@ class Reach:
     def list_kinds(self, whole: Existing) -> set[type]:
         return self._walk(whole).kinds
 
-    def list_functions(self, whole: Existing) -> list[object]:
+    def list_functions(self, whole: Existing) -> set[object]:
         return self._walk(whole).functions
 
     def find_members(self, container: Existing) -> Value:
@@ -59,19 +95,6 @@ class Reach:
         return self._members[container.address]
 
     def _walk(self, whole: Existing) -> Reached:
-        if whole.address in self._found:
-            return self._found[whole.address]
-        found = Reached(set(), set(), [])
-        level = [whole.value]
-        while level:  # one level at a time, without a step in Python for each of a million objects
-            opaque = select_kinds(level, lambda kind: issubclass(kind, OPAQUE))
-            found.addresses.update(map(id, opaque))
-            found.functions.extend(set(select_kinds(opaque, lambda kind: kind is FunctionType)))
-            level = select_kinds(level, lambda kind: kind not in SCALARS and not issubclass(kind, OPAQUE))
-            level = select_new(level, found.addresses)
-            buffers = select_kinds(level, is_buffer_kind)
-            others = select_kinds(level, lambda kind: not is_buffer_kind(kind))
-            level = [*map(find_memory, buffers), *gc.get_referents(*others)]
-            found.kinds.update(set(map(type, level)) - SCALARS)
-        self._found[whole.address] = found
-        return found
+        if whole.address not in self._found:
+            self._found[whole.address] = Reached(whole.value)
+        return self._found[whole.address]
