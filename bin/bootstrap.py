@@ -291,8 +291,17 @@ def remove_venv() -> None:
     else:
         names = (ROOT / f"{KEPT_PREFIX}{number}" for number in itertools.count(1))
         kept = next(name for name in names if not os.path.lexists(name))
-        say(f".venv was moved or is incomplete; keeping it as {kept}, with any packages that you have added")
+        say(f".venv {explain_unusable()}; keeping it as {kept}, with any packages that you have added")
         VENV.rename(kept)
+
+
+def explain_unusable() -> str:
+    settings = VENV / "pyvenv.cfg"
+    text = settings.read_text(errors="replace") if settings.exists() else ""
+    version = re.search(r"^version\w* *= *3\.(\d+)", text, re.MULTILINE)
+    if version and int(version[1]) < 14:
+        return f"has Python 3.{version[1]}, but zlb needs 3.14 or newer"
+    return "was moved or is incomplete"
 
 
 def restore_kept_venv() -> None:

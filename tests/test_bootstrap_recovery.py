@@ -133,6 +133,15 @@ def test_an_environment_without_its_python_is_kept_but_not_restored(clone):
     assert list_packages(clone) == {".venv": ["zlb"], ".venv.old-1": ["mine", "zlb"]}
 
 
+@pytest.mark.parametrize(("version", "why"), [("3.11.2", "has Python 3.11,"), ("3.14.0", "is incomplete")])
+def test_an_environment_is_called_too_old_only_if_it_is(clone, version, why):
+    install(clone, "mine")
+    (clone / ".venv/pyvenv.cfg").write_text(f"home = /usr/bin\nversion = {version}\n")
+    (clone / ".venv/bin/python").write_text("#!/bin/sh\nexit 1\n")
+    (clone / "setup.cfg").write_text("changed")
+    assert why in install(clone)
+
+
 def test_what_a_kill_leaves_between_two_steps_is_removed(clone):
     (clone / ".venv").mkdir()
     (clone / ".venv.discarded/lib").mkdir(parents=True)
