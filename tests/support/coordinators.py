@@ -10,6 +10,7 @@ from zlb.core.ids import JobId, NodeId, Span
 from zlb.core.limits import MS
 from zlb.core.work import Oracle, SearchJob, StopRule
 from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.coordinator.lease_server import LinkFacts
 from zlb.wire.messages import (
     LeaseReport,
     TaskReport,
@@ -34,9 +35,13 @@ def coordinator(
     spans: tuple[Span, ...] = ((1, 101),),
     config: CoordinatorConfig = CONFIG,
     check: Callable[[int], bytes | None] = digest,
+    epoch: int = 0,
+    links: LinkFacts = MEMBER,
 ) -> Coordinator:
     job = SearchJob(JobId("j"), "k", b"\x80", spans, rule, wanted)
-    core = Coordinator(NodeId("me"), 1, job, Oracle(check), config, random.Random(1), links=MEMBER)
+    core = Coordinator(
+        NodeId("me"), 1, job, Oracle(check), config, random.Random(1), epoch=epoch, links=links
+    )
     assert core.on_start(0) == []
     return core
 

@@ -81,6 +81,7 @@ class MonitoredNode(LinkedNode):
             may_sublease=lambda: permits(self.neighbours.find_own_role(), Operation.COORDINATE),
             is_crowded=lambda: self.neighbours.is_crowded,
             is_volunteer=self._is_volunteer,
+            follows_reopening=self._follows_reopening,
         )
 
     def _is_volunteer(self, worker: NodeId) -> bool:
@@ -97,6 +98,11 @@ class MonitoredNode(LinkedNode):
         if worker in self._browsers or worker == self.neighbours.me:
             return True
         return self.neighbours.supports(worker, Capability.KERNEL_VERSIONS)
+
+    def _follows_reopening(self, worker: NodeId) -> bool:
+        if worker in self._browsers or worker == self.neighbours.me:
+            return True
+        return self.neighbours.supports(worker, Capability.REOPENING)
 
     def _keeps_tasks_private(self, worker: NodeId) -> bool:
         links = self.neighbours

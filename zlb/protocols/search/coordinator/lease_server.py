@@ -53,6 +53,8 @@ class LinkFacts(NamedTuple):
     """Whether a worker's role is below that of a submitter."""
     has_idle_neighbour: Callable[[], bool] = lambda: True
     """Whether a neighbour may be looking for work. Only peers know the loads of their neighbours."""
+    follows_reopening: Callable[[NodeId], bool] = lambda node: True
+    """Whether a worker has `Capability.REOPENING`. Others ignore a job that they have seen end."""
 
 
 NO_LINKS = LinkFacts(
