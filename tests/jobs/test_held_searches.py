@@ -23,6 +23,7 @@ from zlb.core.limits import GRANT_NS, SECOND
 from zlb.drivers.curve import own_curve_key
 from zlb.jobs.expiry import release_expired
 from zlb.jobs.folder import JobFolder
+from zlb.jobs.stored.map_files import find_codec
 from zlb.membership.bans import Ban, save_ban
 from zlb.membership.signing_key import own_key
 from zlb.protocols.membership.admission import GridRole, fingerprint_of
@@ -105,6 +106,42 @@ def test_a_retry_uses_the_stored_kernel_whatever_its_file_holds(desk, detach):
     assert sum(int(row["integers"]) for row in ended.done["credit"]) == 1500
     assert "earlier_kernel" not in ended.done
     await_tidiness(desk.state_dir)
+
+
+@pytest.mark.nightly
+def test_after_an_upgrade_of_python_the_hint_gives_the_kernel_again(desk, detach):
+    job = detach(SLOW, *SLOW_OPTIONS).out.strip()
+    desk("cancel", job)
+    wait_until(lambda: not list_runners(desk.state_dir))
+    folder = JobFolder.locate(desk.state_dir, "r" + job[1:])
+    codec = find_codec(folder.read_record().store_format)
+    plan = folder.path / codec.plan_file
+    plan.write_bytes(codec.encode_plan(replace(codec.decode_plan(plan.read_bytes()), python="3.11")))
+    assert "stored by Python 3.11" in desk("retry", job, code=6).err
+    Path("puzzle.py").write_text(SLOW)
+    follow_hint(desk, desk("status", job).out)
+    assert sorted(desk("wait", job).integers) == list(range(7, 1500, 100))
+    await_tidiness(desk.state_dir)
+
+
+def test_the_trackers_still_answer_after_a_closed_pipe_has_ended_a_wait(desk, detach):
+    """The kernel of the cancelled search is kept, so each command ends by asking them about it."""
+    cancelled = detach(SLOW, *SLOW_OPTIONS).out.strip()
+    desk("cancel", cancelled)
+    desk("result", cancelled, code=6)
+    job = detach(HEAD + "    time.sleep(0.01)\n    return True\n", "-r:1G", "--all").out.strip()
+    reading, writing = os.pipe()
+    os.close(reading)
+    with open(writing, "w") as pipe:
+        command = [sys.executable, "-m", "zlb", "wait", job]
+        ended = subprocess.run(
+            command, stdout=pipe, stderr=subprocess.PIPE, env=desk.environment, check=False, timeout=120
+        )
+    desk("cancel", job)
+    desk("forget", job)
+    desk("forget", cancelled)
+    await_tidiness(desk.state_dir)
+    assert ended.returncode and b"tidy" not in ended.stderr, ended.stderr
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])

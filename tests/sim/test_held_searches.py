@@ -8,6 +8,7 @@ from tests.sim_harness.held_grid import JOB, VOLUNTEERS, HeldGrid
 from tests.sim_harness.scenario import report_failure
 from tests.sim_harness.tracker import draw_tracker_faults
 from zlb.core.ids import NodeId
+from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import SECOND
 from zlb.protocols.tracker import commands
 from zlb.protocols.tracker.commands import Status
@@ -79,6 +80,25 @@ def test_a_caught_volunteer_whose_ranges_are_forgotten_fails_the_search_and_void
     grid.run(120)
     assert [accusation.node for accusation in grid.entry.accused] == ["ada"]
     assert (grid.entry.status, grid.entry.done, sum(grid.entry.credit.values())) == (Status.FAILED, [], 0)
+
+
+@pytest.mark.parametrize("bound", [10, 50])
+@pytest.mark.parametrize("cheat", VOLUNTEERS)
+def test_no_range_of_a_caught_volunteer_counts_if_some_authors_are_forgotten(monkeypatch, bound, cheat):
+    monkeypatch.setattr("zlb.protocols.search.verification.authorship.AUTHORED_SPANS_MAX", bound)
+    grid = HeldGrid(4)
+    first = grid.add_holder(JOB, 1)
+    grid.run(10)
+    ledger = first.node.coordinator.ledger
+    searched = [span for work in ledger.unverified[cheat].values() for span in work.spans]
+    searched += ledger.settled.spans.get(cheat, ())
+    grid.world.crash(first)
+    second = grid.add_holder(JOB, 2)
+    grid.world.call(grid.world.now + 1, second.name, lambda node, now: node.on_caught(now, cheat, "lied"))
+    grid.run(120)
+    done = IntervalSet(commands.read_spans(grid.entry.done))
+    assert (grid.entry.status, grid.entry.credit[cheat]) == (Status.FAILED, 0)
+    assert done and not any(done.overlap(*span) for span in searched)
 
 
 def test_a_search_that_a_cheat_has_failed_is_reopened_with_its_ban(forgotten_authors):
