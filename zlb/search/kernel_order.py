@@ -9,7 +9,7 @@ from zlb.search.request import SearchRequest
 
 REMEDY = (
     "For more cores and machines, make each result depend only on its own integer: "
-    "fill tables before the search, or use functools.cache"
+    "fill tables before the search, seed generators with the integer, or use functools.cache"
 )
 
 

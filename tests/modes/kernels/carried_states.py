@@ -411,8 +411,8 @@ INDEPENDENT = {
         "return NET.supernet(n % 9).prefixlen == 20",
     ),
     "library's own object": (
-        "import mimetypes\nmimetypes.init()",
-        "return mimetypes._db.guess_type('a.png')[0][n % 5] == 'a'",
+        "import email.policy",
+        "return email.policy.default.header_max_count('to') == n",
     ),
     "library's object in a cache": (
         "import difflib\nstate = difflib.SequenceMatcher(a='17', b='71')\n"
@@ -548,6 +548,9 @@ INDEPENDENT = {
     ),
     "shadowed": ("seen = []", "seen = [n]\nseen.append(1)\nreturn sum(seen) % 7 == 0"),
 }
+
+UNSENDABLE = "copied hash", "layout", "system's generator"
+"""Those of `INDEPENDENT` that hold an object which cannot be pickled."""
 
 
 def write_stateful_kernel(name: str) -> str:

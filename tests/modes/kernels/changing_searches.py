@@ -13,7 +13,7 @@ from functools import partial
 from tests.compat.releases import PREVIOUS
 from tests.modes.choices import choice, draw_valid, flag, list_changes, list_resets
 from tests.modes.grids import Shape
-from tests.modes.kernels.carried_states import CARRIED, INDEPENDENT, write_stateful_kernel
+from tests.modes.kernels.carried_states import CARRIED, INDEPENDENT, UNSENDABLE, write_stateful_kernel
 from tests.modes.kernels.kernel_states import QUIRKS, ROUTES, SETTINGS, write_kernel
 from tests.modes.machines import Lab
 from tests.modes.outcomes import Difference
@@ -131,7 +131,7 @@ class ChangingSearch:
         """Return the patterns of the errors that may end a search."""
         if self.state:
             is_refused = self.state in CARRIED and self.place == "dask"
-            may_stay = self.state == "copied hash" and self.place != "local"
+            may_stay = self.state in UNSENDABLE and self.place != "local"
             return ["reads `state"] * is_refused + [STAYS] * may_stay
         setting, quirk = SETTINGS[self.setting], QUIRKS[self.quirk]
         is_copied = quirk.is_copied and not setting.may_fail

@@ -154,6 +154,11 @@ SETTINGS = {
         "ROWS[n % 3000].cells, ROWS[-1].cells is LAST",
         "for row in ROWS: row.cells[0] = v",
     ),
+    "many named tuples": Setting(
+        "Row = collections.namedtuple('Row', 'cells')\nROWS = [Row([$v]) for _ in range(3000)]\nLAST = ROWS[-1].cells",
+        "ROWS[n % 3000].cells, ROWS[-1].cells is LAST",
+        "for row in ROWS: row.cells[0] = v",
+    ),
     "large": Setting(
         "HUGE = np.zeros(70 << 20, 'u1')\nHUGE[5] = $v", "int(HUGE[5])", "HUGE[5] = v", may_fail=True
     ),
