@@ -372,6 +372,40 @@ CARRIED = {
         "state = []",
         "if not state:\n    state.append(1)\nstate.append(n)\nreturn len(state) % 9 == 0",
     ),
+    "first use leaves a variable": (
+        "state = None",
+        "global state\nif state is None:\n    state = flag = 1\ntry:\n    return flag\nexcept NameError:\n    return 0",
+    ),
+    "first use of two closures": (
+        "state = None\ndef make(size):\n    def table():\n        global state\n        if state is None:\n"
+        "            state = size\n        return state\n    return table\nodd, even = make(3), make(4)",
+        "return (odd() if n % 2 else even()) == 3",
+    ),
+    "first use skips a round": (
+        "state = None",
+        "global state\nfor i in [0]:\n    if state is None:\n        state = 1\n        continue\n"
+        "    return False\nreturn True",
+    ),
+    "defaultdict by two names": (
+        "state = [collections.defaultdict(int) for _ in range(99)]\nfirst = state[0]",
+        "state[n % 99][n]\nreturn len(first) == 2",
+    ),
+    "library's partial clear": (
+        "import configparser\nstate = configparser.ConfigParser()",
+        "state.clear()\nstate.set('DEFAULT', str(n), '')\nreturn len(state.defaults()) % 9 == 0",
+    ),
+    "relative seek": (
+        "state = io.BytesIO(bytes(range(251)) * 99)",
+        "state.seek(1, 1)\nreturn state.read(1)[0] % 9 == 0",
+    ),
+    "generator passed to a library": (
+        "state = np.random.PCG64(1)",
+        "return bool(np.random.default_rng(state).random() < 0.1)",
+    ),
+    "printed stream": (
+        "state = io.StringIO()",
+        "print(1, file=state)\nstate.seek(0)\nreturn len(state.read()) % 9 == 0",
+    ),
 }
 INDEPENDENT = {
     "table on first use": ("state = None", f"{LAZY}return any(state[i] == n for i in range(9))"),
