@@ -394,6 +394,10 @@ CARRIED = {
         "import configparser\nstate = configparser.ConfigParser()",
         "state.clear()\nstate.set('DEFAULT', str(n), '')\nreturn len(state.defaults()) % 9 == 0",
     ),
+    "library's own clear": (
+        "import unittest.mock\nstate = unittest.mock.Mock()",
+        "state.clear()\nreturn len(state.mock_calls) % 9 == 0",
+    ),
     "relative seek": (
         "state = io.BytesIO(bytes(range(251)) * 99)",
         "state.seek(1, 1)\nreturn state.read(1)[0] % 9 == 0",

@@ -79,17 +79,17 @@ class FirstUses:
         """Return the local variables that it shares with its function; None unless each is a constant."""
         frame = self._flow.frame
         assert frame.definition is not None
-        outside = {name.id for name in list_variables(frame.definition, without=node)}
+        outside = set(list_variables(frame.definition, without=node))
         constants = set()
         for name in list_variables(node):
-            owner = frame.find_owner(name.id)
-            is_private = owner is frame and name.id not in outside
+            owner = frame.find_owner(name)
+            is_private = owner is frame and name not in outside
             if owner is None or is_private:
                 continue
-            constant = _find_constant(self._flow.read_variable(name.id))
-            if constant is None or not isinstance(name.ctx, ast.Load):
+            constant = _find_constant(self._flow.read_variable(name))
+            if constant is None:
                 return None
-            constants.add((name.id, constant))
+            constants.add((name, constant))
         return frozenset(constants)
 
 

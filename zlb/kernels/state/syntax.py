@@ -133,16 +133,16 @@ def _breaks(node: ast.AST) -> bool:
     return isinstance(node, ast.Break | ast.Continue) or any(map(_breaks, ast.iter_child_nodes(node)))
 
 
-def list_variables(node: ast.AST, without: ast.AST | None = None) -> list[ast.Name]:
+def list_variables(node: ast.AST, without: ast.AST | None = None) -> list[str]:
     """Return each mention of a variable or a parameter, except for the own variables of comprehensions."""
     if node is without:
         return []
     if isinstance(node, ast.Name):
-        return [node]
+        return [node.id]
     if isinstance(node, ast.arg):
-        return [ast.Name(node.arg, ast.Store())]
+        return [node.arg]
     names = [name for child in ast.iter_child_nodes(node) for name in list_variables(child, without)]
     if not isinstance(node, ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp):
         return names
     own = {name for loop in node.generators for name in list_bound(loop.target)}
-    return [*list_variables(node.generators[0].iter), *(name for name in names if name.id not in own)]
+    return [*list_variables(node.generators[0].iter), *(name for name in names if name not in own)]
