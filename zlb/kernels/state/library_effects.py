@@ -63,9 +63,9 @@ def is_container(owner: Existing | Made) -> bool:
 
 def changes_silently(kind: type) -> bool:
     """Return whether a method whose result is discarded changes its object, although `MUTATORS` lacks it."""
-    return (
-        kind not in CONTAINERS and kind not in SCALARS and kind.__module__ not in ("collections", "logging")
-    )
+    if kind in CONTAINERS or kind in SCALARS:
+        return False
+    return str(kind.__module__).partition(".")[0] not in ("collections", "logging", "pathlib")
 
 
 def is_reader(name: str) -> bool:
