@@ -9,7 +9,7 @@ from zlb.search.request import SearchRequest
 
 REMEDY = (
     "For more cores and machines, make each result depend only on its own integer: "
-    "fill tables before the search, or use functools.cache"
+    "fill tables before the search, seed generators with the integer, or use functools.cache"
 )
 
 
@@ -18,7 +18,7 @@ def explain_order(kernel: object, rule: StopRule = StopRule.ALL) -> str:
     if not isinstance(kernel, FunctionKernel):
         return ""
     from zlb.calls.packing.kernel_snapshots import choose_own_modules
-    from zlb.kernels.copies.carried_state import find_carried_state
+    from zlb.kernels.state.carried_state import find_carried_state
 
     ends_at_hit = rule in (StopRule.FIRST, StopRule.LOWEST)
     try:
