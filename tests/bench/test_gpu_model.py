@@ -1,5 +1,6 @@
 """The GPU loops keep their instruction counts. These depend on the compilers, and not on the machine's load."""
 
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -8,11 +9,12 @@ from pathlib import Path
 import pytest
 
 WHEELS = Path(sysconfig.get_path("purelib"))
+PTXAS = next(WHEELS.glob("nvidia/*/bin/ptxas"), None) or shutil.which("ptxas")
 LIMITS = {"md5": 95, "sha1": 260, "sha256": 710}
 KERNEL_LIMITS = {"md5_zeros": 135, "magic_hash": 135, "sha256_zeros": 780}
 """Slots on the busier pipe."""
 
-needs_ptxas = pytest.mark.skipif(not list(WHEELS.glob("nvidia/*/bin/ptxas")), reason="needs NVIDIA's ptxas")
+needs_ptxas = pytest.mark.skipif(PTXAS is None, reason="needs NVIDIA's ptxas")
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(not list(WHEELS.glob("nvidia/*/bin/nvdisasm")), reason="needs NVIDIA's nvdisasm"),

@@ -72,7 +72,8 @@ def test_java_seed_finds_the_published_seed(root: Path, environment: dict[str, s
     assert said.split("\t")[0::2] == ["441287210"]
 
 
-def test_a_sentence_names_its_own_hash(root: Path, environment: dict[str, str]) -> None:
+def test_a_sentence_names_its_own_hash(root: Path, environment: dict[str, str], tmp_path: Path) -> None:
+    environment = environment | {"ZLB_STATE_DIR": str(tmp_path / "state")}
     example = root / "examples/self_naming_hash.py"
     search = "submit", "--algo", example, "--range", ":1M", "--param", "digits=3", "--local"
     hit = subprocess.check_output(

@@ -2,9 +2,11 @@
 
 import pytest
 
+from tests.support import held_searches
 from tests.support.held_searches import await_tidiness
 
 pytestmark = pytest.mark.slow
+hub, tracker, detach = held_searches.hub, held_searches.tracker, held_searches.detach
 LATE = 2 * 10**13
 PUZZLE = f"import zlb\n@zlb.kernel\ndef puzzle(n):\n    return n % 77 == 0 and n >= {LATE}\n"
 
