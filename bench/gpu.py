@@ -64,7 +64,9 @@ class Timing(NamedTuple):
     cores: float
 
 
-def time_program(command: Sequence[str], seconds: float, others: Sequence[int] = ()) -> Timing:
+def time_program(
+    command: Sequence[str], seconds: float, others: Sequence[int] = (), warm_reports: int = WARM_REPORTS
+) -> Timing:
     """Run zlb or hashcat until it is measured. The CPU time includes that of its children and of `others`."""
     marks: list[Mark] = []
     printed = ""
@@ -80,7 +82,7 @@ def time_program(command: Sequence[str], seconds: float, others: Sequence[int] =
                     printed += line
                 elif done > (marks[-1].done if marks else 0):
                     marks.append(Mark(time.perf_counter() - began, done, read_cpu_s([program.pid, *others])))
-                warm = marks[WARM_REPORTS:]
+                warm = marks[warm_reports:]
                 if len(warm) > 1 and warm[-1].wall_s - warm[0].wall_s >= seconds:
                     break
             else:

@@ -33,6 +33,8 @@ from zlb.kernels.devices.runtimes import open_device
 
 PUZZLES = gpu_puzzles.list_puzzles()
 HASHCAT_ATTACKS = {"md5_zeros": "md5", "magic_hash": "md5", "sha256_zeros": "sha256"}
+WARM_REPORTS = 12
+"""The CPU makes the first of them, while the GPU's code compiles."""
 POLL_S = 0.001
 HITS_MAX = 10**9
 
@@ -92,10 +94,11 @@ def measure_commands(name: str, info: DeviceInfo, seconds: float) -> dict[str, f
     puzzle = PUZZLES[name]
     search = [*gpu.ZLB, "submit", "--algo", puzzle.algo, f"--range={10**14}:{10**15}", "--json", "-v"]
     search += ["--count", "1000000"]
-    cold = gpu.time_program([*search, "--hash-on", info.name], seconds)
-    cached = gpu.time_program([*search, "--hash-on", info.name], seconds)
+    time_search = partial(gpu.time_program, warm_reports=WARM_REPORTS)
+    cold = time_search([*search, "--hash-on", info.name], seconds)
+    cached = time_search([*search, "--hash-on", info.name], seconds)
     with gpu.start_peer(None) as (endpoint, pid):
-        on_peer = gpu.time_program([*search, "--peer", endpoint], seconds, [pid])
+        on_peer = time_search([*search, "--peer", endpoint], seconds, [pid])
     figures = {
         "start, s": cold.start_s,
         "start from the cache, s": cached.start_s,

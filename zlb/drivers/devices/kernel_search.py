@@ -48,6 +48,8 @@ class DeviceKernelSearch:
             return DeviceDeclined(
                 f"{place}: zlb cannot compile {kernel.name} for a GPU without CUDA, such as {info.name}"
             )
+        if self._search is None:
+            self._device.warm_up(stop_flag)
         with standard_imports():
             from zlb.kernels.functions.gpu.search import GpuSearch, NotReady, Unfit
 

@@ -23,7 +23,7 @@ class OnDemandDevice:
         self._on_done = on_done
         self._nice = nice
         self._lock = threading.Lock()
-        """Guards `_process`: only `ask` is called by other threads than the reactor's."""
+        """Guards `_process`: only `ask` and `warm_up` are called by other threads than the reactor's."""
         self._process: DeviceProcess | None = None
 
     def run(self, run_id: RunId, work: SearchRange | Measure) -> None:
@@ -41,6 +41,12 @@ class OnDemandDevice:
                 return None
             process = self._start()
         return process if isinstance(process, DeviceLost) else process.ask(order, stop_flag)
+
+    def warm_up(self, stop_flag: bytearray) -> None:
+        """Have the process start and load the compiler, without waiting for that. See `ask` for the flag."""
+        with self._lock:
+            if not stop_flag[0] and isinstance(process := self._start(), DeviceProcess):
+                process.warm_up()
 
     def stop(self, run_id: RunId) -> None:
         if self._process is not None:

@@ -117,6 +117,10 @@ class DeviceProcess:
             return outcomes.get(timeout=STOP_S)
         return None
 
+    def warm_up(self) -> None:
+        """The child loads the compiler for any order of a kernel. If that fails, the next order learns of it."""
+        self._send(messages.KernelOrder(next(self._own_ids), RangeOrder("", 0, 0, 0)), lambda outcome: None)
+
     def stop(self, run_id: RunId) -> None:
         """Have a search end soon. Do nothing if it is not one of this device."""
         with self._lock:

@@ -76,7 +76,7 @@ def spell_hex(flow: Flow, data: Value, /) -> Value:
     for word in read_row(data):
         pairs = words.compute(flow, "and", word, 0xFFFF), words.compute(flow, "lshr", word, 16)
         row += [digits.spell_group(flow, digits.split_nibbles(flow, pair), "x") for pair in pairs]
-        if flow.byte_sources and not word.isdigit():
+        if not word.isdigit():
             for at, shift in enumerate(NIBBLE_SHIFTS):
                 flow.byte_sources.nibbles[Byte(row[at // 4 - 2], at % 4)] = Nibble(word, shift)
     length = calculate(flow, "mul", measure(flow, data), make_int(2))

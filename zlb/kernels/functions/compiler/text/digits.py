@@ -143,7 +143,6 @@ def _spell_row(flow: Flow, bounds: Int, width: int) -> Value:
     terms = [compute(flow, "mul", quotient, factor & words.ONES) for quotient, factor in factors]
     word = words.combine(flow, "add", [*terms, int.from_bytes(b"000")])
     flow.call("llvm.assume", "void", ("i1", words.test(flow, "ult", word, 1 << 24)))
-    assert flow.byte_sources is not None
     flow.byte_sources.note_length(word, 3)
     low = build(flow, str, make_int(3), [word], list_codes("d"))
     return strings.concatenate(flow, spell_natural(flow, high, "d", max(width - 3, 1)), low)

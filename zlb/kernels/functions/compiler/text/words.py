@@ -49,14 +49,16 @@ def compute(flow: Flow, opcode: str, first: Word, second: Word) -> str:
     if a == "0" and opcode != "sub":
         return b if opcode in ("add", "or", "xor") else "0"
     result = flow.emit(f"{opcode} i32 {a}, {b}")
-    if flow.byte_sources:
-        flow.byte_sources.note_operation(result, opcode, a, b)
+    flow.byte_sources.note_operation(result, opcode, a, b)
     return result
 
 
 def gather(flow: Flow, word: str) -> str:
-    """Return the same word, made directly from those in which its bytes were first computed."""
-    if flow.byte_sources is None:
+    """Return the same word, made directly from those in which its bytes were first computed.
+
+    Only a GPU gains from that.
+    """
+    if not flow.findings.plan.target.runs_threads:
         return word
     constant = 0
     masks = Counter[tuple[str, int]]()
@@ -77,7 +79,7 @@ def find_difference(flow: Flow, first: str, second: str) -> str:
     """Return a word that is 0 only if the two are equal."""
     word, constant = (second, first) if first.isdigit() else (first, second)
     known = flow.byte_sources
-    if known is None or not constant.isdigit():
+    if not constant.isdigit():
         return compute(flow, "xor", first, second)
     masks, wanted = Counter[str](), Counter[str]()
     for source, code in zip(known.list_sources(word), int(constant).to_bytes(4, "little"), strict=True):
