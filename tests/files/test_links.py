@@ -101,14 +101,61 @@ def test_du_counts_linked_data_once(remote, exported, table):
     assert remote.du("table") == sum(path.lstat().st_size for path in table.iterdir())
 
 
-def test_rsync_neither_copies_nor_deletes_links(rsync, url, table, tmp_path, caplog):
-    (table / "out").symlink_to("../..")
+@pytest.mark.parametrize("is_download", [True, False])
+@pytest.mark.parametrize("target", ["../old/deep", ".", "../..", "missing", None])
+def test_rsync_fails_at_what_it_cannot_copy(rsync, url, exported, tmp_path, target, is_download):
+    write_files(exported, "p/a", "old/deep/c")
+    if target is None:
+        os.mkfifo(exported / "p/odd")
+    else:
+        (exported / "p/odd").symlink_to(target)
+    copy = tmp_path / "copy" if is_download else exported / "copy"
+    for _ in range(2):
+        with pytest.raises(OSError, match="odd"):
+            rsync(f"{url}/p", str(copy) if is_download else f"{url}/copy")
+        copy.mkdir(exist_ok=True)
+        if not (copy / "odd").exists():  # rsync skips a file of the same size
+            (copy / "odd").write_bytes(bytes((exported / "p/odd").lstat().st_size))
+
+
+def test_rsync_follows_links_to_files(rsync, url, table, tmp_path):
+    (table / "part").unlink()
     rsync(f"{url}/table", str(tmp_path / "copy"))
-    assert contents(tmp_path / "copy") == {"a": b"table/a"}
-    assert "3 in all" in caplog.text
-    (tmp_path / "copy/a").rename(tmp_path / "copy/new")
-    rsync(str(tmp_path / "copy"), f"{url}/table", delete_missing=True)
-    assert sorted(os.listdir(table)) == ["b", "new", "out", "part"]
+    assert contents(tmp_path / "copy") == {"a": b"table/a", "b": b"old/b"}
+    assert rsync(f"{url}/table", str(tmp_path / "copy")) == {}
+
+
+def test_rsync_deletes_a_link_only_on_request_and_never_its_target(rsync, url, exported, table, tmp_path):
+    write_files(tmp_path, "source/new")
+    before = contents(exported / "old")
+    rsync(str(tmp_path / "source"), f"{url}/table")
+    assert sorted(os.listdir(table)) == ["a", "b", "new", "part"]
+    rsync(str(tmp_path / "source"), f"{url}/table", delete_missing=True)
+    assert os.listdir(table) == ["new"] and contents(exported / "old") == before
+
+
+def test_a_recursive_copy_of_a_list_fails_at_a_missing_source(remote, exported, tmp_path):
+    write_files(exported, "a")
+    for copy, directory in (remote.cp, ""), (remote.get, ""), (remote.put, exported):
+        sources = [f"{directory}/a", f"{directory}/missing"]
+        assert error_of(copy, sources, f"{tmp_path}/out/", recursive=True) == "ENOENT"
+    assert error_of(remote.cp, ["a", "missing"], ["b", "c"], recursive=True) == "ENOENT"
+
+
+def test_an_unreadable_local_directory_stops_an_upload(remote, tmp_path, monkeypatch):
+    write_files(tmp_path, "p/a", "p/lost+found/b")
+    scandir = os.scandir
+
+    def scan_unless_forbidden(path):
+        if os.path.basename(path) in ("private", "lost+found"):
+            raise PermissionError(errno.EACCES, "Permission denied", path)
+        return scandir(path)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "scandir", scan_unless_forbidden)
+        remote.put(str(tmp_path / "p"), "whole", recursive=True)
+        write_files(tmp_path, "p/private/c")
+        assert error_of(remote.put, str(tmp_path / "p"), "partial", recursive=True) == "EACCES"
 
 
 def test_rsync_takes_its_server_from_the_configuration(rsync, table, tmp_path):

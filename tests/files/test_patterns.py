@@ -92,7 +92,6 @@ def test_a_read_that_finds_no_such_index_tries_the_pattern(remote, exported, cap
     remote.get("d/p[1]", f"{exported}/down")
     remote.put(f"{exported}/d/p[1]", "up")
     assert remote.find("/") == ["/copy/p1", "/d/p1", "/down/p1", "/listed/p1", "/up/p1"]
-    assert "not copied" not in caplog.text
 
 
 def test_an_index_stays_a_name_if_it_exists_or_matches_nothing(remote, exported):

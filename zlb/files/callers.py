@@ -3,7 +3,8 @@
 No rule about paths or arguments can replace this, because the same call needs opposite answers:
 
 * `open(path, "wb").close()` must empty a file, but it is also what `touch` does on a mount.
-* `find(path, withdirs=True, detail=True)` must call a link a file for pyarrow, but `rsync` would then delete it.
+* `find(path, withdirs=True, detail=True)` must enter a linked directory for pyarrow, but `rsync` would delete in it.
+* `get_file` of a linked directory must create a directory, but `rsync` would then have left out its content.
 * `find(path)` must get past a venv's `bin/python`, but for Dask such a link may be a partition.
 * `close()` in an exception handler must save a file, but pandas and pyarrow also call it after a failed write.
 * `rm("run?")` must take a pattern, but zarr and mappers remove such a name before they create it.

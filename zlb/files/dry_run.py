@@ -17,7 +17,7 @@ from fsspec.utils import common_prefix, other_paths
 
 from zlb.drivers.system.errors import os_error
 from zlb.files.client import link_error
-from zlb.files.listings import Info, Listings
+from zlb.files.listings import LOST_AND_FOUND, Info, Listings
 from zlb.files.moves import Pair, list_parents, normalize
 from zlb.files.patterns import Use, expand, find_pattern
 
@@ -65,6 +65,8 @@ class DryRun(Listings):
             self.files.append(pair)
         elif os.path.islink(lpath):
             self.links.append(self._normalize(lpath))
+        elif os.path.basename(lpath) != LOST_AND_FOUND:
+            os.scandir(lpath).close()  # fsspec takes an unreadable directory for an empty one
 
     def refuse_links(self, allowed: Iterable[Any] = ()) -> None:
         """Raise `OSError` if one of the sources is a link, unless its path is among `allowed`."""
@@ -72,14 +74,12 @@ class DryRun(Listings):
         if refused:
             raise OSError(errno.ELOOP, "a recursive copy does not follow symbolic links", min(refused))
 
-    def warn_of_listed(self, sources: list[Any], reports_missing: bool) -> None:
+    def warn_of_listed(self, sources: list[Any]) -> None:
         """Say where fsspec's recursive copy of a list differs from `cp -r`, which users would not notice."""
         paths = [self._normalize(source) for source in sources if not find_pattern(self, source, Use.READ)]
         if directory := next(filter(self.isdir, paths), None):
             text = "%r is a directory in a list, so its files are copied without their directories: copy it alone"
             log.warning(text, directory)
-        if reports_missing and (missing := next(filterfalse(self.exists, paths), None)):
-            log.warning("%r does not exist, so it is not copied: pass on_error='raise' to fail", missing)
 
     def pair_moves(self, sources: Any, target: Any, recursive: bool, maxdepth: int | None) -> list[Pair]:
         """Return what `mv` does with a pattern, a list or a limited depth. Directories move as a whole."""
@@ -172,6 +172,15 @@ def pair_copies(
 def spell_path(path: Any) -> Any:
     """Return a `Path` as text, and anything else, such as a list, as it is."""
     return os.fspath(path) if isinstance(path, os.PathLike) else path
+
+
+def check_listed_exist(reader: AbstractFileSystem, sources: Any) -> None:
+    """Raise `FileNotFoundError` for a missing name in a list of sources, which a recursive copy would leave out."""
+    if not isinstance(sources, list):
+        return
+    for source in sources:
+        if not reader.exists(source) and not find_pattern(reader, source, Use.READ):
+            raise os_error(errno.ENOENT, source)
 
 
 def check_lengths(sources: list[Any], targets: list[Any]) -> None:

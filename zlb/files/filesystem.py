@@ -26,11 +26,11 @@ from zlb.core.files import Attributes, FileKind, SetModified
 from zlb.drivers.file_names import encode_name
 from zlb.drivers.system.errors import os_error
 from zlb.files.address import SCHEME, show_address
-from zlb.files.callers import FOR_ZARR, MOUNT, ZARR, MethodWithZarrVariant, is_called_by
+from zlb.files.callers import FOR_ZARR, MOUNT, RSYNC, ZARR, MethodWithZarrVariant, is_called_by
 from zlb.files.client import FileClient, link_error
 from zlb.files.connection import PATIENCE_NS
 from zlb.files.copying import MODES_LOST, find_replaceable, is_special
-from zlb.files.dry_run import DryRun, pair_copies, unzip
+from zlb.files.dry_run import DryRun, check_listed_exist, pair_copies, unzip
 from zlb.files.fsspec_file import CompressedWriter, MountedWriter, ZlbFile
 from zlb.files.listings import Listings
 from zlb.files.moves import MovePlan, Pair, check_distinct_targets, check_sources_survive, choose_target
@@ -176,15 +176,18 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
         **options: Any,
     ) -> None:
         """Copy within the server. Nothing is copied if one source would overwrite another, or its copy."""
+        on_error = on_error or "raise"  # a recursive copy of fsspec would skip missing files
         plan = DryRun(self, follows_links=True)
+        if recursive and on_error == "raise":
+            check_listed_exist(plan, path1)
         plan.copy(*pair_copies(plan, path1, plan, path2, recursive, maxdepth), recursive, on_error=on_error)
         if recursive:
             plan.refuse_links()
         check_distinct_targets(plan.files)
         check_sources_survive(plan.files)
         if recursive and isinstance(path1, list) and not isinstance(path2, list):
-            plan.warn_of_listed(path1, reports_missing=on_error is None)
-        if recursive:  # fsspec would skip files whose target directory is missing, as if they had vanished
+            plan.warn_of_listed(path1)
+        if recursive:  # fsspec would take a missing target directory for a missing source
             self._make_parents(plan.pairs)
         super().copy(*unzip(plan.pairs), recursive=recursive, on_error=on_error, **options)
 
@@ -200,6 +203,8 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
         """Download files or trees. Nothing is copied if two files would get the same name."""
         lpath = make_path_posix(lpath) if isinstance(lpath, str | os.PathLike) else lpath
         plan = DryRun(self, follows_links=True)
+        if recursive:
+            check_listed_exist(plan, rpath)
         plan.get(*pair_copies(plan, rpath, LocalFileSystem(), lpath, recursive, maxdepth))
         if recursive:
             plan.refuse_links(allowed=rpath if isinstance(rpath, list) else [rpath])
@@ -218,6 +223,8 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
         """Upload files or trees. Nothing is copied if two files would get the same name."""
         lpath = make_path_posix(lpath) if isinstance(lpath, str | os.PathLike) else lpath
         plan = DryRun(self, follows_links=True)
+        if recursive:
+            check_listed_exist(LocalFileSystem(), lpath)
         plan.put(*pair_copies(LocalFileSystem(), lpath, plan, rpath, recursive, maxdepth))
         if recursive:
             plan.refuse_links(allowed=map(make_path_posix, lpath if isinstance(lpath, list) else [lpath]))
@@ -237,7 +244,7 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
         path1 = self._strip_protocol(path1)
 
         def copy() -> None:
-            found = self.client.stat(path1, follow_links=True)
+            found = self._find_source(path1)
             if found.kind is FileKind.DIRECTORY:
                 self._make_directory_like(path2, found.mode)
                 return
@@ -289,13 +296,21 @@ class ZlbFileSystem(Listings, metaclass=_InstanceCache):
             super().get_file(rpath, lpath, callback=callback, **options)
             return
         rpath, target = self._strip_protocol(rpath), Path(os.fsdecode(lpath))
-        found = self.client.stat(rpath, follow_links=True)
+        found = self._find_source(rpath)
         target.parent.mkdir(parents=True, exist_ok=True)
         if found.kind is FileKind.DIRECTORY:
             target.mkdir(directory_mode(found.mode), exist_ok=True)
         else:
             callback.set_size(found.size)
             download(self.client, encode_name(rpath), find_replaceable(target), _report_to(callback))
+
+    def _find_source(self, path: str) -> Attributes:
+        """Return what a copy of `path` reads. `rsync` has not listed what is in a linked directory."""
+        found = self.client.stat(path, follow_links=True)
+        is_directory = found.kind is FileKind.DIRECTORY
+        if is_directory and is_called_by(RSYNC) and self.client.stat(path).kind is FileKind.SYMLINK:
+            raise OSError(errno.ELOOP, "rsync does not follow symbolic links to directories", path)
+        return found
 
     def _store(self, source: CopySource, path: str, callback: Any) -> None:
         callback.set_size(source.size)

@@ -34,6 +34,8 @@ Info = dict[str, Any]
 KINDS = {FileKind.FILE: "file", FileKind.DIRECTORY: "directory", FileKind.SYMLINK: "link"}
 ABSENT = errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG, errno.EINVAL
 """The errors that prove that no file has a name."""
+LOST_AND_FOUND = "lost+found"
+"""The unreadable directory at the top of any disk."""
 
 
 class Listings(AbstractFileSystem):  # type: ignore[misc]
@@ -140,7 +142,7 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
                 yield top, entered, shape(files)
 
         yield from visit(root, [], None)
-        if self.follows_links and on_error != "omit":
+        if self.follows_links and follow_links and on_error != "omit":
             _report_skipped(skipped_links, root, pattern)
 
     def find(
@@ -153,7 +155,9 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
     ) -> Any:
         """Return all files of a tree, including the links that cannot be resolved."""
         if is_called_by(RSYNC):
-            return super().find(path, maxdepth, withdirs, detail, follow_links=False, **options)
+            listed = super().find(path, maxdepth, withdirs, True, follow_links=False, **options)
+            infos = {name: self._describe_for_rsync(info) for name, info in listed.items()}
+            return infos if detail else list(infos)
         found = super().find(path, maxdepth, withdirs, True, **options)
         if "pattern" not in options and is_called_by(TABLE_READERS):
             root = self._strip_protocol(path)
@@ -182,13 +186,25 @@ class Listings(AbstractFileSystem):  # type: ignore[misc]
         use = Use.READ if is_called_by(FSSPEC_METHODS) else Use.UNKNOWN
         return expand(self, path, use, recursive, maxdepth, assume_literal, **options)
 
+    def _describe_for_rsync(self, info: Info) -> Info:
+        """`rsync` skips all but files and directories. So call the rest files, whose copies then fail.
+
+        A link to a file stands for that file. Anything else gets a size that no earlier copy has.
+        """
+        if info["type"] in ("file", "directory"):
+            return info
+        target = self.info(info["name"])
+        if target["type"] == "file":
+            return target
+        return info | {"type": "file", "size": -1}
+
     def _report_unlisted(self, error: OSError, directory: str, root: str, pattern: str) -> None:
         """Warn about a directory that cannot be listed, or raise if the caller needs what is in it."""
         if error.errno in (*ABSENT, errno.ENOLINK):  # a broken link hides nothing
             return
         if directory == root or not isinstance(error, PermissionError):
             raise error
-        if posixpath.basename(directory) == "lost+found":  # at the top of any exported disk
+        if posixpath.basename(directory) == LOST_AND_FOUND:
             return
         is_copy = self.needs_whole_trees or is_called_by(RSYNC)
         if (is_copy and pattern.endswith("/**")) or _is_table_part(directory, root):
