@@ -66,7 +66,7 @@ def test_a_worker_follows_a_feed_between_two_nats_and_after_it_has_moved(add, st
 def test_a_worker_gets_no_feed_unasked(add, start, kind):
     start(add("sensor"), "feed", kind, "t", "--command", "echo private", *LISTEN).wait_for(" at tcp")
     follower = start(add("volunteer", GridRole.WORKER), "feed", "follow", "t", "--wait")
-    assert follower.wait_for("private|may not follow feeds.*--volunteers")[0] != "private"
+    assert follower.wait_for("private|may not follow feeds.*--volunteers.* as submitter$")[0] != "private"
 
 
 def test_a_program_opens_only_the_feed_that_it_names_to_workers(add, start):

@@ -6,7 +6,9 @@ from collections import defaultdict
 import pytest
 
 from zlb.core.config import QUIET_LINKS, FeedConfig, PeerConfig
+from zlb.core.effects import Send
 from zlb.core.endpoints import with_key
+from zlb.core.errors import ErrorCode
 from zlb.core.events import FeedMissing, FeedState, FeedWarning, Stopped
 from zlb.core.limits import MS, SECOND
 from zlb.nodes.feed import FeedNode
@@ -17,7 +19,8 @@ from zlb.protocols.feeds.pull_source import FeedSource
 from zlb.protocols.membership.links import Links
 from zlb.sim.engine.cpu import Cpu
 from zlb.sim.engine.world import World
-from zlb.wire.feed_messages import FeedOffer
+from zlb.wire.feed_messages import FeedOffer, FeedPoll
+from zlb.wire.messages import ErrorReply
 
 
 def at(name):
@@ -90,6 +93,28 @@ def test_loss_and_return_reach_every_level(scene):
     assert {scene.read(name) for name in "abc"} == {("west", True)}
     lost, back = scene.events["c", FeedWarning]
     assert "lost" in lost.text and "back" in back.text
+
+
+def test_a_refused_follower_is_told_the_reason(scene):
+    scene.publish("east")
+    scene.world.call(scene.world.now, "east", lambda node, now: refuse_polls(node))
+    scene.follow("a")
+    scene.run(12)
+    (missing,) = scene.events["a", FeedMissing]
+    assert missing[1].endswith("refused: no volunteers")
+
+
+def refuse_polls(node):
+    """Do what its bus would. The simulator has no roles."""
+    on_message = node.on_message
+
+    def refuse(now, src, message):
+        if isinstance(message, FeedPoll):
+            return [Send(src, ErrorReply(ErrorCode.DENIED, "no volunteers"))]
+        return on_message(now, src, message)
+
+    node.on_message = refuse
+    return []
 
 
 def test_a_change_of_parent_is_no_loss(scene):

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from zlb.core import endpoints
 from zlb.core.config import FeedConfig
-from zlb.core.events import FeedMissing, FeedState, FeedUpdated, FeedWarning
+from zlb.core.events import FeedMissing, FeedState, FeedUpdated, FeedWarning, NeighbourRefused
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.core.message import Message
@@ -82,6 +82,8 @@ class FollowerPart(FeedPart):
         self._known = Whereabouts()
         self._answers: dict[NodeId, tuple[Offered, ...]] = {}
         """What each peer that was asked has named during the present search."""
+        self._refusal = ""
+        """What a linked node of the feed has last refused during the present search."""
         self._timers = Timers()
         self._started_at = 0
         self._pause = Backoff(LOOK_NS_MIN, LOOK_NS_MAX)
@@ -127,6 +129,10 @@ class FollowerPart(FeedPart):
     def on_lost(self, now: int, node: NodeId) -> None:
         self._answers.pop(node, None)
         self.member.on_lost(now, node)
+
+    def on_refused(self, refusal: NeighbourRefused) -> None:
+        if refusal.where in self._find_nodes(self.member.list_endpoints()):
+            self._refusal = f"{refusal.where} refused: {refusal.detail}"
 
     def send_last_update(self, now: int) -> None:
         self.member.send_last_update(now)
@@ -198,6 +204,7 @@ class FollowerPart(FeedPart):
         self._timers.cancel(MISSING)
         self._pause.reset()
         self._answers.clear()
+        self._refusal = ""
         if self._scope is not FeedScope.NAMED and isinstance(self.member, TreePart):
             self.member.peers = tuple(filter(self.links.node_at, self.member.peers))
         if self._known.local and not any(map(endpoints.needs_key, self._known.local)):
@@ -283,7 +290,7 @@ class FollowerPart(FeedPart):
             if why := self.links.refusal_at(endpoint):
                 return f"{endpoints.shown(endpoint)} refused: {why}"
         if self.member.peers:
-            return self.member.explain_missing()
+            return self._refusal or self.member.explain_missing()
         advice = (
             f"give a node that has it with --peer, or in Python as feed({self.feed!r}, 'tcp://HOST:PORT')"
         )

@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import chain
 
 from zlb.core.effects import Effect
-from zlb.core.events import Event, NeighbourLost, NeighbourUp
+from zlb.core.events import Event, NeighbourLost, NeighbourRefused, NeighbourUp
 from zlb.core.ids import Address, Endpoint, NodeId
 from zlb.core.limits import MS
 from zlb.core.message import Message
@@ -50,6 +50,9 @@ class FeedPart(Core):
 
     def on_lost(self, now: int, node: NodeId) -> None:
         raise NotImplementedError
+
+    def on_refused(self, refusal: NeighbourRefused) -> None:
+        pass
 
     def settle(self, now: int) -> tuple[Endpoint, ...]:
         """Use the links that have come up, and return the endpoints to keep dialling. This follows each event."""
@@ -156,6 +159,9 @@ class FeedHost(LinkedNode):
         if isinstance(event, NeighbourLost):
             for part in self.feeds.values():
                 part.on_lost(now, event.node)
+        if isinstance(event, NeighbourRefused):
+            for part in self.feeds.values():
+                part.on_refused(event)
         if isinstance(event, NeighbourUp | NeighbourLost):
             self._unsettled.update(self.feeds)
 
