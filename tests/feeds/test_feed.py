@@ -24,6 +24,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, FeedUpdated
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import FEED_VALUE_BYTES_MAX, MS
+from zlb.drivers.curve import own_curve_key
 from zlb.feeds.following import FeedFollower
 from zlb.feeds.options import FeedOptions
 from zlb.feeds.publishing import FeedPublisher, FeedReplica
@@ -305,6 +306,22 @@ def test_a_file_that_outgrows_the_limit_ends_its_feed(
     assert spawn(Process, "zlb.cli.main", "feed", "follow", "list", "--wait", "--once").next() == "old"
     path.write_bytes(b"x" * (FEED_VALUE_BYTES_MAX + 1))
     source.wait_for("exceeds the feed limit")
+    assert source.popen.wait(60) == ExitCode.FAILED
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["publish", "serve"])
+def test_a_file_that_turns_into_a_key_ends_its_feed(
+    spawn: Callable[..., Process], tmp_path: Path, kind: str
+) -> None:
+    own_curve_key(tmp_path / "state")
+    (path := tmp_path / "list").write_text("old")
+    state = "--state-dir", str(tmp_path / "state")
+    source = spawn(Peer, "zlb.cli.main", "feed", kind, "list", "--file", str(path), *state)
+    source.wait_for("list is")
+    (tmp_path / "link").symlink_to(tmp_path / "state/curve.key")
+    (tmp_path / "link").replace(path)
+    source.wait_for("list is one of zlb's keys")
     assert source.popen.wait(60) == ExitCode.FAILED
 
 

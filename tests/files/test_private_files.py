@@ -12,8 +12,9 @@ from tests.support.processes import Process
 from zlb.core import files
 from zlb.drivers.curve import own_curve_key
 from zlb.files import FileClient
-from zlb.files.key_filter import KeyFilter
+from zlb.files.numbered_files import NumberedFiles
 from zlb.files.shared_directory import SharedDirectory
+from zlb.membership.key_filter import KeyFilter
 from zlb.membership.signing_key import own_key
 from zlb.protocols.membership.permissions import GridRole
 
@@ -109,6 +110,34 @@ def test_the_state_directory_itself_is_not_served(home):
 def test_a_key_is_withheld_under_another_name(shared, home, name, duplicate):
     duplicate(home / "state" / name, home / "backup")
     assert_withheld(shared, home, "backup")
+
+
+def test_a_key_is_withheld_if_it_is_copied_into_an_open_file(shared, home):
+    (home / "backup").write_text("old")
+    assert read(shared, "backup") == b"old"
+    shutil.copy(home / "state/grid.pem", home / "backup")
+    assert_withheld(shared, home, "backup")
+
+
+def test_a_storage_server_withholds_a_copy_of_its_key(home, tmp_path):
+    (tmp_path / "blocks").mkdir()
+    with closing(NumberedFiles(tmp_path / "blocks", KeyFilter([home / "state"]))) as storage:
+        handle = storage.perform(files.CreateNumber()).handle
+        storage.perform(files.WriteFile(handle, 0, (home / "state/grid.pem").read_bytes()))
+        with pytest.raises(PermissionError):
+            storage.perform(files.ReadFile(handle, 1, 50))
+
+
+def test_a_feed_withholds_the_same_files(home):
+    make_keys(home / "second")
+    own_key(home / "tls")
+    (home / "state/members.json").write_text("{}")
+    (home / "link").symlink_to("second/key.pem")
+    shutil.copy(home / "state/key.pem", home / "backup")
+    keys = KeyFilter([home / "state"])
+    for name in "state/members.json", "second/curve.key", "link", "backup":
+        assert keys.withholds(home / name, (home / name).read_bytes()), name
+    assert not keys.withholds(home / "tls/key.pem", (home / "tls/key.pem").read_bytes())
 
 
 @pytest.mark.parametrize("name", KEYS)

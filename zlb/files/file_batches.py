@@ -17,9 +17,9 @@ from zlb.drivers.system.raw_files import (
     O_NONBLOCK,
 )
 from zlb.files.file_contents import write_whole
-from zlb.files.key_filter import KeyFilter
 from zlb.files.permissions import check_replaceable, narrow_mode, partial_mode, settle_mode
 from zlb.files.quota import Quota
+from zlb.membership.key_filter import KeyFilter
 
 OpenDirectory = Callable[[bytes], AbstractContextManager[int]]
 FSYNCS_MAX = 8

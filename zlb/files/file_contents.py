@@ -18,6 +18,7 @@ from zlb.drivers.system.errors import os_error
 from zlb.drivers.system.page_cache import is_page_cached
 from zlb.drivers.system.raw_files import pread, pwrite
 from zlb.files.quota import Quota
+from zlb.membership.key_filter import KeyFilter
 
 KINDS = {stat.S_IFREG: FileKind.FILE, stat.S_IFDIR: FileKind.DIRECTORY, stat.S_IFLNK: FileKind.SYMLINK}
 OpenFileKey = tuple[int, int, bool]
@@ -89,7 +90,8 @@ class FileContents(ABC):
     quota: Quota | None = None
     """Bounds how much the files may grow."""
 
-    def __init__(self, open_files_max: int) -> None:
+    def __init__(self, open_files_max: int, keys: KeyFilter | None) -> None:
+        self._keys = keys or KeyFilter()
         self._open = OpenFiles(open_files_max)
         self._appending = Lock()
         """Held by who writes at the end of a file, so that it still ends there."""
@@ -120,7 +122,7 @@ class FileContents(ABC):
                 return Listing(tuple(self._describe_all(handles)), False)
             case files.ReadFile(handle, offset, count):
                 with self._file(handle) as fd:
-                    return _content(fd, pread(fd, count, offset))
+                    return _read(fd, offset, count, self._keys)
             case files.WriteFile(handle, offset, data, at_end, stable):
                 with self._file(handle, writing=True) as fd, self._grow(fd, offset + len(data)):
                     with self._appending if at_end else nullcontext():
@@ -160,7 +162,7 @@ class FileContents(ABC):
             for at in (operation.offset, operation.offset + operation.count - 1):
                 if not is_page_cached(fd, at):
                     return None
-            return _content(fd, pread(fd, operation.count, operation.offset))
+            return _read(fd, operation.offset, operation.count, self._keys)
         except OSError:  # the read is repeated in a thread, which reports the error
             return None
         finally:
@@ -220,6 +222,9 @@ def write_whole(fd: int, data: bytes | memoryview, offset: int) -> None:
         done += pwrite(fd, memoryview(data)[done:], offset + done)
 
 
-def _content(fd: int, data: bytes) -> Content:
+def _read(fd: int, offset: int, count: int, keys: KeyFilter) -> Content:
+    data = pread(fd, count, offset)
     found = os.fstat(fd)
+    if keys.holds_key(fd, found.st_size):  # it may have become one since it was opened
+        raise os_error(errno.EACCES)
     return Content(memoryview(data), max(found.st_mtime_ns, 0), found.st_size)

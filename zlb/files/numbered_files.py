@@ -22,6 +22,7 @@ from zlb.drivers.system.raw_files import (
     O_DIRECTORY,
 )
 from zlb.files.file_contents import FileContents, describe, handle_key
+from zlb.membership.key_filter import KeyFilter
 
 FORMAT = NUMBERED_FILES
 FIRST = 1
@@ -36,9 +37,9 @@ class NumberedFiles(FileContents):
     A number may come again after its file was removed; the generation, its time of creation in ns, tells them apart.
     """
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, keys: KeyFilter | None = None) -> None:
         check_directory(root, FORMAT)
-        super().__init__(OPEN_FILES_MAX)
+        super().__init__(OPEN_FILES_MAX, keys)
         self._root = os.open(root, os.O_RDONLY | O_DIRECTORY)
         self.server = self._find_identity(root)
         found = [tuple(map(int, name.split("."))) for name in os.listdir(root) if name[:1].isdigit()]

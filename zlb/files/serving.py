@@ -23,13 +23,12 @@ from zlb.drivers.reactor import Reactor
 from zlb.drivers.runtime import run_reactor
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system import require_posix
-from zlb.drivers.system.directories import default_state_dir, state_directory
 from zlb.drivers.system.this_process import keep_freed_memory
 from zlb.files.file_store import FileStore, Storage
-from zlb.files.key_filter import KeyFilter
 from zlb.files.numbered_files import NumberedFiles
 from zlb.files.shared_directory import SharedDirectory
 from zlb.membership.connections import open_bus
+from zlb.membership.key_filter import KeyFilter
 from zlb.nodes.directory_server import DirectoryServer
 from zlb.nodes.file_server import FileServer
 
@@ -63,14 +62,15 @@ def serve_directory(
 
     Raises `ZlbError`: FAILED if the directory cannot be read, BIND if the endpoint is taken.
     """
-    keys = KeyFilter((access.state_dir, default_state_dir(), state_directory()))
+    keys = KeyFilter.for_server(access.state_dir)
     storage = _open_storage(lambda: SharedDirectory(root, writable, bytes_max=bytes_max, keys=keys), root)
     _serve(FileServer(time.time_ns()), access, on_event, stop, storage)
 
 
 def serve_numbered_files(root: Path, access: ServerAccess, on_event: OnEvent, stop: StopToken) -> None:
     """Serve files that have numbers and no names, kept in `root`. Else like `serve_directory`."""
-    storage = _open_storage(lambda: NumberedFiles(root), root)
+    keys = KeyFilter.for_server(access.state_dir)
+    storage = _open_storage(lambda: NumberedFiles(root, keys), root)
     _serve(FileServer(time.time_ns()), access, on_event, stop, storage)
 
 

@@ -46,10 +46,10 @@ from zlb.drivers.system.raw_files import (
 )
 from zlb.files.file_batches import read_batch, write_batch
 from zlb.files.file_contents import FileContents, describe, handle_key
-from zlb.files.key_filter import KeyFilter
 from zlb.files.links import LinkResolver
 from zlb.files.permissions import check_replaceable, settle_mode
 from zlb.files.quota import Quota
+from zlb.membership.key_filter import KeyFilter
 from zlb.store.versions import Signature, sign_contents
 
 DIRECTORY = os.O_RDONLY | O_DIRECTORY | O_NOFOLLOW
@@ -77,9 +77,8 @@ class SharedDirectory(FileContents):
         bytes_max: int | None = None,
         keys: KeyFilter | None = None,
     ) -> None:
-        super().__init__(open_files_max)
+        super().__init__(open_files_max, keys)
         self._root = os.open(root, os.O_RDONLY | O_DIRECTORY)
-        self._keys = keys or KeyFilter()
         self._keys.check_directory(self._root)
         self._links = LinkResolver(root, self._directory)
         self._writable = writable

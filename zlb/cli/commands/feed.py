@@ -353,7 +353,7 @@ def _start_input(
     fail: Callable[[str, ExitCode], None],
     on_failing: Callable[[bool], None] | None = None,
 ) -> None:
-    """Publish values from now on, in a thread of its own. One that is too large ends the feed, which would be stale."""
+    """Publish values from now on, in a thread of its own. A refused one ends the feed, which would be stale."""
     complaint = Complaint(complain)
 
     def report(problem: str) -> None:
@@ -372,8 +372,25 @@ def _start_input(
     if command is not None:
         target, arguments = feed_inputs.publish_output, (command, every, try_to_put, report)
     elif file is not None:
-        target, arguments = feed_inputs.publish_file, (file, try_to_put, report)
+        target, arguments = feed_inputs.publish_file, (file, _withhold_keys(file, try_to_put, fail), report)
     threading.Thread(target=target, args=arguments, daemon=True).start()
+
+
+def _withhold_keys(
+    file: Path, put: feed_inputs.Publish, fail: Callable[[str, ExitCode], None]
+) -> feed_inputs.Publish:
+    """Check each content, because the path may lead to another file by then."""
+    from zlb.membership.key_filter import KeyFilter
+
+    state_dir = shared.chosen_state_dir()
+
+    def put_unless_key(content: bytes, number: int) -> None:
+        if KeyFilter.for_server(state_dir).withholds(file, content):
+            fail(f"{file} is one of zlb's keys, or lies in its state directory", ExitCode.FAILED)
+        else:
+            put(content, number)
+
+    return put_unless_key
 
 
 def _relay(replica: FeedReplica, options: FeedOptions) -> None:
