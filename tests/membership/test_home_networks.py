@@ -76,7 +76,10 @@ def test_a_named_task_reaches_a_nat_through_a_peer_that_lacks_it(
     start(hub, "peer", "--slots", "1", "--listen", "tcp://*:7401")
     monkeypatch.setitem(environment, "PYTHONPATH", words_package)
     start(home, "peer", "--slots", "1")
-    assert laptop.run("-c", "import zlb; print(zlb.Grid().submit('count_words', 'to be').result())") == "2\n"
+    assert (
+        laptop.run("-c", "import zlb; print(zlb.Grid().submit('words:count_words', 'to be').result())")
+        == "2\n"
+    )
 
 
 def test_the_first_count_of_slots_includes_a_distant_peer(machines: GridMachines, start: Start) -> None:

@@ -30,7 +30,7 @@ from zlb.kernels.interface import KernelError
 from zlb.membership.grid_target import GridTarget
 from zlb.search import grid_search
 from zlb.tasks import make_task
-from zlb.tasks.named_calls import CalledTask, find_task, start_task
+from zlb.tasks.named_calls import CalledTask, find_task, name_request, start_task
 from zlb.tasks.task_queue import _Call, _has_same_keywords
 from zlb.web.job_goal import read_goal
 from zlb.web.snapshot import hit_fields
@@ -61,7 +61,9 @@ def test_a_named_task_is_no_short_search_because_volunteers_share_those():
 
 def test_an_endless_map_is_refused():
     with pytest.raises(TypeError, match="at most"):
-        start_task(TARGET, CalledTask("add"), [itertools.repeat(0)], {}, DEFAULT_OPTIONS, None, False)
+        start_task(
+            TARGET, CalledTask("add", "m.add"), [itertools.repeat(0)], {}, DEFAULT_OPTIONS, None, False
+        )
 
 
 def test_the_dashboard_shows_results_as_text():
@@ -117,7 +119,6 @@ def send(monkeypatch):
 @pytest.mark.parametrize(
     ("origin", "is_run"),
     [
-        ("", True),
         ("json.decoder.py_scanstring", True),
         ("decoder.py_scanstring", True),
         ("x.decoder.py_scanstring", False),
@@ -133,6 +134,24 @@ def test_a_peer_runs_only_the_function_that_the_program_means(origin, is_run, se
 
 
 @pytest.mark.parametrize(
+    ("text", "task"),
+    [
+        ("guess", ("guess", "")),
+        ("models.guesser:guess", ("guess", "models.guesser.guess")),
+        ("guess_2 = guesser:guess", ("guess_2", "guesser.guess")),
+    ],
+)
+def test_a_task_is_spelled_like_its_entry_point(text, task):
+    assert find_task(text) == name_request(text) == task
+
+
+def test_a_mere_name_means_the_task_that_is_installed_here(words_package, send, monkeypatch):
+    monkeypatch.syspath_prepend(words_package)
+    monkeypatch.setattr(named_tasks, "is_installed", named_tasks.is_installed.__wrapped__)
+    assert send(CalledTask("shift"), [1])[named_tasks.ORIGIN] == "words.shift"
+
+
+@pytest.mark.parametrize(
     ("names", "origin"), [({"__file__": "scripts/spam.py"}, "spam.f"), ({}, "__main__.f")]
 )
 def test_a_scripts_task_has_the_name_of_its_file(names, origin):
@@ -144,7 +163,9 @@ def test_a_named_call_expects_what_its_program_has_published(send, monkeypatch):
     monkeypatch.setattr(named_tasks, "load_task", lambda name: abs)
     monkeypatch.setattr(feed_versions, "published", {7: (1, 5)})
     monkeypatch.setattr(feed_versions, "expected", {})
-    search_in_child("task:expecting", values.pack(send(CalledTask("expecting"), [1])), 0, 1, 1)
+    search_in_child(
+        "task:expecting", values.pack(send(CalledTask("expecting", "builtins.abs"), [1])), 0, 1, 1
+    )
     assert feed_versions.expected == {7: (1, 5)}
 
 
@@ -203,7 +224,13 @@ def test_options_reach_the_job_and_decide_whether_it_admits_volunteers(
 ):
     monkeypatch.setattr(grid_search, "start_job", lambda request, kind: request)
     request = start_task(
-        TARGET, CalledTask("add"), [[1]], {}, DEFAULT_OPTIONS.change(**options), None, uses_volunteers
+        TARGET,
+        CalledTask("add", "m.add"),
+        [[1]],
+        {},
+        DEFAULT_OPTIONS.change(**options),
+        None,
+        uses_volunteers,
     )
     assert (NO_SECOND_COPY in request.params) is ("retries" in options)
     assert request.options.coordinator.admits_volunteers is admits

@@ -115,12 +115,29 @@ def test_a_task_that_no_peer_has_waits_says_so_and_runs_once_one_has_it(
     monkeypatch.setattr(logger, "warning", lambda *words: (logger.log(logging.ERROR, *words), said.set()))
     without = start_peer()
     with zlb.Grid(without.endpoint, state_dir=tmp_path) as grid:
-        future = grid.submit("count_words", "three little words")
+        future = grid.submit("words:count_words", "three little words")
         assert said.wait(DEADLINE_S)
         assert "no free peer has the task count_words installed" in caplog.text
         monkeypatch.setenv("PYTHONPATH", words_package)
         start_peer("--peer", without.endpoint)
         assert future.result(DEADLINE_S) == 3
+
+
+def test_a_name_gets_no_answer_of_another_module(start_peer, words_package, monkeypatch, tmp_path):
+    (info := tmp_path / "site/other-1.dist-info").mkdir(parents=True)
+    (info / "METADATA").write_text("Metadata-Version: 2.1\nName: other\nVersion: 1\n")
+    (info / "entry_points.txt").write_text("[zlb.tasks]\ncount_words = other:count_words\n")
+    (info.parent / "other.py").write_text("def count_words(text): return -1\n")
+    peers = []
+    for site in info.parent, words_package:
+        monkeypatch.setenv("PYTHONPATH", str(site))
+        peers.append(start_peer("--slots", "1").endpoint)
+    texts = ["a b"] * 200
+    with zlb.Grid(*peers) as grid:
+        with pytest.raises(ValueError, match="'MODULE:count_words'"):
+            grid.map("count_words", texts)
+        assert set(grid.map("other:count_words", texts).result(DEADLINE_S)) == {-1}
+        assert set(grid.map("words:count_words", texts).result(DEADLINE_S)) == {2}
 
 
 def test_two_peers_outvote_one_that_has_another_result(start_peer, words, monkeypatch):

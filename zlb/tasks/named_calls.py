@@ -6,7 +6,7 @@ import sys
 import threading
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeGuard
+from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeGuard
 
 from zlb.calls.client.options import DEFAULT_OPTIONS, Options
 from zlb.core.ids import JobId
@@ -35,11 +35,20 @@ class CalledTask(NamedTuple):
     name: str
     origin: str = ""
 
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Read `NAME`, `MODULE:NAME`, or a whole entry point, `NAME = MODULE:FUNCTION`."""
+        alias, _, target = text.rpartition("=")
+        module, colon, function = target.strip().partition(":")
+        if not colon:
+            return cls(text)
+        return cls(alias.strip() or function, f"{module}.{function}")
+
 
 def find_task(function: object) -> CalledTask | None:
     """Return what a named call of it runs; None for any other function than a task."""
     if isinstance(function, str):
-        return CalledTask(function)
+        return CalledTask.parse(function)
     if not _is_task(function):
         return None
     return CalledTask(_find_entry_name(function), _find_origin(function))
@@ -50,6 +59,22 @@ def _find_origin(task: NamedTask) -> str:
     from zlb.calls.named_tasks import find_origin
 
     return find_origin(task)
+
+
+@lru_cache
+def _find_installed_origin(name: str) -> str:
+    """Return which function a mere name means on peers. Raise `ValueError` if this machine cannot tell.
+
+    Peers may have different functions under one name, and join a job at any time. Each compares its own with this one.
+    """
+    from zlb.calls.named_tasks import find_origin, is_installed, load_task
+
+    if not is_installed(name):
+        raise ValueError(
+            f"no package on this machine has the task {name[:60]}, and peers may have several of that name: "
+            f"add the module that defines it, as in 'MODULE:{name[:60]}'"
+        )
+    return find_origin(load_task(name))
 
 
 @lru_cache
@@ -89,7 +114,7 @@ def _names_task(entry: EntryPoint, task: NamedTask) -> bool:
 def name_request(function: object) -> CalledTask:
     """Return the name under which `--tasks` serves a function. Raise `TypeError` if it is no task."""
     if isinstance(function, str):
-        return CalledTask(function)
+        return CalledTask.parse(function)
     if not _is_task(function):
         raise TypeError(f"with balance=True, submit a @zlb.task or its name, not {function!r:.80}")
     return CalledTask(function.__name__, _find_origin(function))
@@ -117,15 +142,13 @@ def pack_call(
 ) -> bytes:
     """Return the packed parameters of a job. Raise `TypeError` for arguments that are not plain data, or too large.
 
-    Raise `ValueError` for options that do not apply, or if the task has to run here and is not installed.
+    Raise `ValueError` for options that do not apply, or if the task has to be installed here and is not.
     """
     from zlb.calls.named_tasks import FEEDS, ORIGIN, is_installed, load_task, pack_columns, pair_columns
     from zlb.wire import values
 
     name = task.name
     terms: dict[str, object] = {}
-    if task.origin:
-        terms[ORIGIN] = task.origin
     if trailer := feed_versions.pack_trailer():
         terms[FEEDS] = trailer
     if not options.retries:
@@ -138,6 +161,10 @@ def pack_call(
         raise ValueError(f"named tasks take only priority and verify, or retries=0, not {refused}: {advice}")
     if not (target.endpoints or is_installed(name)):
         load_task(name)
+    if task.origin:
+        terms[ORIGIN] = task.origin
+    elif target.endpoints:
+        terms[ORIGIN] = _find_installed_origin(name)
     columns = pair_columns(iterables)  # an iterator's own exceptions must stay as they are
     try:
         return values.pack(pack_columns(columns, keywords) | terms)

@@ -6,9 +6,18 @@ import sys
 import time
 from typing import Any
 
-from zlb.calls.named_tasks import NamedTask, adapt_to_single_calls, defined_tasks, is_installed, load_task
+from zlb.calls.named_tasks import (
+    NamedTask,
+    adapt_to_single_calls,
+    defined_tasks,
+    find_origin,
+    is_installed,
+    load_task,
+)
 from zlb.calls.packing.resources import call_depth
 from zlb.core.grid_errors import Refused
+from zlb.core.task_origins import is_same_origin
+from zlb.tasks.named_calls import CalledTask
 from zlb.tasks.requests.payloads import answer, read_answer
 
 NESTED_ADVICE = (
@@ -22,7 +31,7 @@ class LocalRequest:
 
     def __init__(self, task: str | NamedTask) -> None:
         if isinstance(task, str):
-            task = _find_defined(task)
+            task = _find_defined(CalledTask.parse(task))
         self.__name__ = self.__qualname__ = task if isinstance(task, str) else task.__name__
         self._source: Any = task
         """The name of an entry point, the task's module, or a function that has to be pickled."""
@@ -49,17 +58,21 @@ class LocalRequest:
         return getattr(self._source, self.__name__)
 
 
-def _find_defined(name: str) -> str | NamedTask:
-    """Return the task of that name that this program has imported, or else the name if a package provides it."""
-    found = [task for task in list(defined_tasks.values()) if task.__name__ == name]
+def _find_defined(called: CalledTask) -> str | NamedTask:
+    """Return the task that this program has imported, or else its name if a package provides it."""
+    name, origin = called
+    named = [task for task in list(defined_tasks.values()) if task.__name__ == name]
+    found = [task for task in named if is_same_origin(origin, find_origin(task))]
     if len(found) > 1:
         modules = " and ".join(task.__module__ for task in found)
         raise ValueError(f"{modules} each have a task named {name}: submit the function instead of its name")
     if found:
         return found[0]
-    if is_installed(name):
+    if is_installed(name) and (not origin or is_same_origin(origin, find_origin(load_task(name)))):
         return name
     advice = 'name a peer, as in Grid("tcp://127.0.0.1:7001"), or import the module of the task first'
     if call_depth():
         advice = NESTED_ADVICE
-    raise ValueError(f"this Grid uses no peers, and this program has no task named {name!r:.70}: {advice}")
+    raise ValueError(
+        f"this Grid uses no peers, and this program has no task named {origin or name!r:.70}: {advice}"
+    )
