@@ -99,10 +99,8 @@ class NamedCallQueue:
     ) -> Future[Any]:
         """Raise what `pack_call` does. If no job is running, also raise why none can be started."""
         packed = pack_call(target, task, [[argument] for argument in arguments], keywords, options)
-        params = values.unpack(packed)
-        [(own_keywords, *own_arguments)] = Arguments(params).rows(
-            0, 1
-        )  # the program may change the originals
+        params = values.unpack(packed)  # a copy, because the program may change the originals
+        [(own_keywords, *own_arguments)] = Arguments(params).rows(0, 1)
         future: Future[Any] = Future(lambda _: None)
         call = _Call(future, own_arguments, own_keywords, len(packed))
         kind = _Kind(target, task, len(arguments), options, DATA in params)

@@ -543,10 +543,9 @@ class HttpExchange:
         if self._state is AWAITING_HEAD and self._route.backend.slots and not self._request.is_websocket:
             deadline = self._active_at + proxy.idle_timeout_ns
             proxy.connections.add(AbandonedRequest(proxy, self._route, self._connection, deadline, verdict))
-            if self._is_uploading:  # the backend would wait for the rest
-                proxy.loop.call_soon(
-                    self._connection.half_close
-                )  # the head may be waiting for this pass to end
+            # The backend would wait for the rest of an upload, whose head may be waiting for this pass to end.
+            if self._is_uploading:
+                proxy.loop.call_soon(self._connection.half_close)
         else:
             self._release(verdict, self._measure_stall(now))
         self._end(now, CLIENT_LEFT)
