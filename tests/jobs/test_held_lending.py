@@ -194,6 +194,7 @@ def test_a_ban_outlasts_the_holder_which_does_not_compile(desk, spawn, detach):
         cheat = room.strike("tab", "revoked")
         cheat.join()
         wait_until(lambda: "accused" in desk("result", job, "--json", code=4).out)
+        assert "and all that browsers did a second time" in desk("status", job).out
         room.strike("runner", "killed").leave()
         room.earn()
         again = room.open_tab(secret=cheat.tab.secret)
