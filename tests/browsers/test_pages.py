@@ -19,8 +19,9 @@ from tests.support.lent_searches import (
 )
 from tests.support.pages import MOUSE, button, read_credit, read_name, start_lending
 from tests.support.ports import free_ports
-from tests.support.processes import ENOUGH_S, Peer
-from tests.support.web import HOSTILE
+from tests.support.processes import ENOUGH_S, Peer, start_peer
+from tests.support.waiting import wait_until
+from tests.support.web import HOSTILE, WebServer
 from zlb.browsers.sessions import NOT_RUNNING
 
 pytestmark = [pytest.mark.slow, pages.NEEDS_CHROMIUM]
@@ -116,15 +117,23 @@ def test_a_tab_joins_a_repeated_search_and_its_share_is_told_truthfully(spawn, p
     expect(page.locator("#problem")).to_have_text(NOT_RUNNING)
 
 
-def test_a_tab_whose_link_has_expired_says_that_its_credit_may_be_incomplete(spawn, page, tmp_path):
-    search = LentSearch(spawn, write_kernel(tmp_path), *LOCAL)
-    page.goto(search.url)
-    expect(page.locator("#own-code")).to_be_visible()
-    expect(page.locator("#credit-note")).to_be_hidden()
-    page.route(
-        "**/lend/info", lambda route: route.fulfill(status=403, content_type="text/plain", body="expired")
-    )
-    expect(page.locator("#credit-note")).to_be_visible()
+def test_a_tab_learns_its_whole_credit_after_its_link_has_ended(spawn, page):
+    """A page is told its credit once a second, and the last slices are credited after its session has ended."""
+    native = start_peer(spawn, "--nice=0", "--max-cpu=5%")
+    server = WebServer(spawn, "--peer", native.endpoint, "--lend")
+    page.goto(server.lend_url)
+    name = start_lending(MOUSE, page)
+    job = server.call("/api/jobs", {"range": f"{START}:+8T", "difficulty": 200})["job"]
+    expect(page.locator("#credit")).not_to_have_text("0")
+    server.call("/api/lending/revoke", {})
+    expect(page.locator("#status")).to_have_text("Not running")
+    server.call(f"/api/jobs/{job}/cancel", {})
+    server.wait_for("jobs", job=job, status="cancelled")
+
+    def list_credit():
+        return [int(row["integers"]) for row in server.call("/api/credit") if row["node"].startswith(name)]
+
+    wait_until(lambda: list_credit() == [read_credit(page)])
 
 
 @pytest.mark.nightly

@@ -15,12 +15,14 @@ from zlb.browsers.dispatcher import LINK_ENDED, Dispatcher
 from zlb.browsers.offer import Offer
 from zlb.browsers.record import LendingRecord
 from zlb.browsers.sessions import name_browser
+from zlb.core.ids import NodeId
 from zlb.core.limits import BROWSER_SLOTS_MAX
 from zlb.core.machine_names import short_name
 from zlb.drivers.async_waits import wait_until
 
 UNCHANGED_S = 5.0
 """How long a request for news waits for some. So a page also hears of the end of a server that lasts for one search."""
+LINK_REFUSED = "This link is incomplete, expired or revoked. Ask for a new one."
 
 
 class LendingPage:
@@ -88,7 +90,9 @@ class LendingPage:
 
     def _admit(self, request: web.Request) -> None:
         if not self._has_link(request):
-            raise web.HTTPForbidden(text="This link is incomplete, expired or revoked. Ask for a new one.")
+            # A visitor's last slices are credited after the link has ended. Only its secret leads to that figure.
+            integers = self.require_record().credit.count(_name_visitor(request))
+            raise web.HTTPForbidden(text=LINK_REFUSED, headers={"X-Zlb-Credit": str(integers)})
 
     async def _get_page(self, _request: web.Request) -> web.Response:
         return self._assets.serve("lend.html")
@@ -101,8 +105,7 @@ class LendingPage:
         if request.headers.get("X-Zlb-Known") == self._version:
             await wait_until(self._changed, UNCHANGED_S)
             self._admit(request)
-        secret = request.headers.get("X-Zlb-Visitor", "")
-        visitor = name_browser(secret if secret.isascii() else "")
+        visitor = _name_visitor(request)
         integers = self.require_record().credit.count(visitor)
         own = {"version": self._version, "name": short_name(visitor), "integers": integers}
         body = msgspec.json.encode(self._describe_offer() | own)
@@ -118,3 +121,8 @@ class LendingPage:
     async def _serve_tab(self, request: web.Request) -> web.WebSocketResponse:
         self._admit(request)
         return await self.dispatcher.serve(request, lambda: self._has_link(request))
+
+
+def _name_visitor(request: web.Request) -> NodeId:
+    secret = request.headers.get("X-Zlb-Visitor", "")
+    return name_browser(secret if secret.isascii() else "")

@@ -12,11 +12,12 @@ addEventListener("hashchange", () => location.reload());
 export class Refusal extends Error {
   /**
    * @param {string} text
-   * @param {number} status
+   * @param {Response} response
    */
-  constructor(text, status) {
+  constructor(text, { status, headers }) {
     super(text);
     this.status = status;
+    this.headers = headers;
   }
 }
 
@@ -38,7 +39,7 @@ export async function request(path, body, { headers, signal } = {}) {
   });
   if (response.ok) return response.json();
   const isText = response.headers.get("Content-Type")?.startsWith("text/plain");
-  if (isText) throw new Refusal(await response.text(), response.status);
+  if (isText) throw new Refusal(await response.text(), response);
   throw new ProxyError(`The proxy answered with HTTP status ${response.status}.`);
 }
 

@@ -61,7 +61,8 @@ function onOffer(latest) {
 function onOutage(error) {
   const isLinkDead = error instanceof Refusal && error.status === 403;
   outage = isLinkDead ? explain(error) : `${explain(error)} This page keeps trying.`;
-  find("#credit-note").hidden = !isLinkDead;
+  const credit = isLinkDead && error.headers.get("X-Zlb-Credit");
+  if (credit) showCredit(Number(credit));
   if (isLinkDead && phase !== "stopped" && !hasSession()) stop();
   else draw();
 }
