@@ -7,6 +7,7 @@ import signal
 import socket
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -23,10 +24,13 @@ from tests.support.skips import needs_programs
 from tests.support.waiting import wait_until
 from tests.support.web import HOSTILE, WebServer, detach_failing_run
 from zlb import Grid
+from zlb.core.config import SubmitterConfig
+from zlb.core.timers import NEVER
 from zlb.kernels import load_kernel
 from zlb.kernels.hashes.functions.registry import HASHES, SHORT_BLAKE2B
 from zlb.kernels.hashes.searching.webassembly import WasmSearch
 from zlb.kernels.interface import Pattern
+from zlb.search import direct_search
 from zlb.web.snapshot import GridSnapshot
 
 pytestmark = [pytest.mark.slow, pages.NEEDS_CHROMIUM]
@@ -278,6 +282,21 @@ def test_a_withdrawn_search_stays_so_when_a_server_with_offer_restarts(grid, spa
     assert not second.read_offer()["jobs"]
 
 
+def test_a_started_tab_says_that_it_cannot_help(server, visit):
+    reasons = {"one": "their results could not be checked", "two": "zlb cannot compile it"}
+    jobs = [
+        {"name": name, "kernel": "md5", "state": "running", "obstacle": why} for name, why in reasons.items()
+    ]
+    offer = server.read_offer() | {"jobs": jobs}
+    page = visit(server.lend_url)
+    lend(page)
+    page.route("**/lend/info", lambda route: route.fulfill(json=offer))
+    expect(page.locator("#status")).to_contain_text("This tab cannot help at the moment.")
+    assert page.inner_text("#obstacle").splitlines() == [
+        f"Browsers cannot help with {name}: {why}." for name, why in reasons.items()
+    ]
+
+
 def test_a_thousand_peers_can_be_scrolled_and_filtered(server, visit):
     row = server.wait_for("peers")
     snapshot = GridSnapshot(peers=[row | {"title": f"peer-{number}."} for number in range(1000)])
@@ -448,7 +467,9 @@ def test_webassembly_agrees_with_hashlib(server, visit):
         assert samples == [n for n in integers if word(n) & pattern.mask == pattern.value], (name, params)
 
 
-def test_a_page_searches_a_list_of_digests(grid, server, visit, environment):
+def test_a_page_searches_a_list_of_digests(grid, server, visit, environment, monkeypatch):
+    # By default, a search ends as unreachable if a loaded machine keeps its peer from answering for three seconds.
+    monkeypatch.setattr(direct_search, "SubmitterConfig", partial(SubmitterConfig, connect_ns=NEVER))
     with Grid(grid[0].endpoint, state_dir=environment["ZLB_STATE_DIR"]) as executor:
         page = visit(server.lend_url, ON_RESULT % "window.hasSearched = true")
         lend(page)

@@ -50,6 +50,20 @@ def test_visitors_learn_whether_a_search_has_ended_early(grid, offer, ending):
     assert work.job.has_ended_early == (ending in ("cancelled", "failed"))
 
 
+def test_only_the_owner_is_told_of_quorums(grid, caplog):
+    grid.node.offers["a"] = True
+    seen = observe([])._replace(jobs={"a": Mock()})
+    (work,) = GridOffers(grid, HASHES, ["a"], set()).update(seen, GridSnapshot(jobs=[row("a")])).works
+    assert work.job.obstacle == "their results could not be checked"
+    assert "it is checked by quorum" in caplog.text
+
+
+def test_the_owner_learns_that_a_named_offer_stays_withdrawn(grid, caplog):
+    grid.node.offers["a"] = False
+    assert not GridOffers(grid, HASHES, ["a"], set()).update(observe([]), GridSnapshot(jobs=[row("a")])).works
+    assert "it was withdrawn on the dashboard" in caplog.text
+
+
 def test_few_ended_searches_are_named(grid, offer):
     grid.node.offers = dict.fromkeys("abcdefg", True)
     works = offer(row("a"), *(row(job, "ended") for job in "bcdefg"))
