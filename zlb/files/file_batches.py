@@ -17,7 +17,7 @@ from zlb.drivers.system.raw_files import (
     O_NONBLOCK,
 )
 from zlb.files.file_contents import write_whole
-from zlb.files.permissions import check_replaceable, narrow_mode, partial_mode, settle_mode
+from zlb.files.permissions import narrow_mode, partial_mode, settle_mode
 from zlb.files.quota import Quota
 from zlb.membership.key_filter import KeyFilter
 
@@ -105,7 +105,6 @@ def write_partial(
     sync: bool = False,
 ) -> None:
     """Store `file` for `target` under a temporary name, which must be specific to its content and mode."""
-    check_replaceable(target, directory)
     flags = os.O_WRONLY | os.O_CREAT | O_BINARY | O_NOFOLLOW | O_NONBLOCK
     fd = os.open(partial, flags, partial_mode(narrow_mode(file.mode, target, directory)), dir_fd=directory)
     try:

@@ -36,16 +36,19 @@ def refuse_protected(shown: str | bytes | None) -> WriteProtected:
     return WriteProtected(errno.EACCES, "the file is write-protected", shown)
 
 
-def check_replaceable(target: bytes, directory: int | None = None) -> None:
-    """Raise `Unreplaceable` if new content must not take the name of a local `target`."""
+def check_replaceable(target: bytes, directory: int | None = None) -> os.stat_result | None:
+    """Return the status of the regular file at a local `target`, if any. Raise `Unreplaceable` if that must stay."""
     try:
         found = fresh_stat(target, dir_fd=directory, follow_symlinks=False)
     except FileNotFoundError:
-        return
+        return None
     if stat.S_ISLNK(found.st_mode):
         raise refuse_link(os.fsdecode(target))
-    if stat.S_ISREG(found.st_mode) and not os.access(target, os.W_OK, dir_fd=directory):
+    if not stat.S_ISREG(found.st_mode):
+        return None
+    if not os.access(target, os.W_OK, dir_fd=directory):
         raise refuse_protected(os.fsdecode(target))
+    return found
 
 
 def partial_mode(mode: int) -> int:
@@ -54,9 +57,14 @@ def partial_mode(mode: int) -> int:
 
 
 def narrow_mode(mode: int, target: bytes, directory: int | None = None) -> int:
-    """Return `mode` without the bits that a local file at `target` lacks, for content that will replace that file."""
-    old = None if sys.platform == "win32" else _find_replaced(target, directory)
-    return mode if old is None else mode & old.st_mode
+    """Return `mode` without the bits that a local file at `target` lacks, for content that will replace that file.
+
+    Raise `Unreplaceable` if it must not.
+    """
+    old = check_replaceable(target, directory)
+    if old is None or sys.platform == "win32":
+        return mode
+    return mode & old.st_mode
 
 
 def _find_replaced(target: bytes, directory: int | None) -> os.stat_result | None:

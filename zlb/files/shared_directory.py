@@ -177,7 +177,7 @@ class SharedDirectory(FileContents):
                     os.mkdir(name, mode, dir_fd=parent)
                     sync_file(parent)
             case files.RemoveName(path, directory, handle):
-                with self._source(path) as (parent, name):
+                with self._parent(path, refuses_keys=True) as (parent, name):
                     number = self._require(parent, name, handle)
                     if directory:
                         os.rmdir(name, dir_fd=parent)
@@ -190,7 +190,10 @@ class SharedDirectory(FileContents):
                 self._rename(path, to, handle, mode)
                 return self._look_up(to)
             case files.LinkFile(path, to):
-                with self._source(path) as (parent, name), self._parent(to) as (new_parent, new_name):
+                with (
+                    self._parent(path, refuses_keys=True) as (parent, name),
+                    self._parent(to) as (new_parent, new_name),
+                ):
                     os.link(name, new_name, src_dir_fd=parent, dst_dir_fd=new_parent, follow_symlinks=False)
                     sync_file(new_parent)
                 return self._look_up(to)
@@ -199,7 +202,10 @@ class SharedDirectory(FileContents):
         return self._look_up(path)
 
     def _rename(self, path: bytes, to: bytes, handle: Handle, mode: int) -> None:
-        with self._source(path) as (parent, name), self._parent(to) as (new_parent, new_name):
+        with (
+            self._parent(path, refuses_keys=True) as (parent, name),
+            self._parent(to) as (new_parent, new_name),
+        ):
             try:
                 self._require(parent, name, handle)
             except FileNotFoundError:
@@ -292,21 +298,15 @@ class SharedDirectory(FileContents):
             os.close(fd)
 
     @contextmanager
-    def _parent(self, path: bytes) -> Iterator[tuple[int, bytes]]:
-        """Open the directory that holds the last name of a path."""
+    def _parent(self, path: bytes, refuses_keys: bool = False) -> Iterator[tuple[int, bytes]]:
+        """Open the directory that holds the last name of a path. A key is not opened, and loses or gains no name."""
         names = split_path(path)
         if not names:
             raise os_error(errno.EBUSY)  # the shared directory itself is neither created, renamed nor removed
         with self._directory(names[:-1]) as fd:
-            yield fd, names[-1]
-
-    @contextmanager
-    def _source(self, path: bytes) -> Iterator[tuple[int, bytes]]:
-        """Like `_parent`, for a file that is to be opened or to lose or gain a name. That must not be a key."""
-        with self._parent(path) as (parent, name):
-            if self._keys.is_key_name(name, parent):
+            if refuses_keys and self._keys.is_key_name(names[-1], fd):
                 raise os_error(errno.EACCES)
-            yield parent, name
+            yield fd, names[-1]
 
     # -- content
 
@@ -339,7 +339,7 @@ class SharedDirectory(FileContents):
 
     def _open_path(self, path: bytes, handle: Handle, writing: bool) -> int:
         """Open the file at `path`. Raise ESTALE if it is not the file of `handle`."""
-        with self._source(path) as (parent, name):
+        with self._parent(path, refuses_keys=True) as (parent, name):
             named = os.stat(name, dir_fd=parent, follow_symlinks=False)
             if named.st_ino != handle.number:
                 raise os_error(errno.ESTALE)

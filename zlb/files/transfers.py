@@ -23,7 +23,6 @@ from zlb.files.file_contents import write_whole
 from zlb.files.permissions import (
     ALL_BITS,
     DEFAULT_FILE_MODE,
-    check_replaceable,
     is_mode_lost,
     narrow_mode,
     partial_mode,
@@ -183,7 +182,6 @@ def _download_once(
         raise os_error(errno.EISDIR, path)
     if there.kind is not files.FileKind.FILE:
         raise os_error(errno.ENOTSUP, path)
-    check_replaceable(os.fsencode(target))
     mode = narrow_mode(there.mode, os.fsencode(target))
     key = f"{client.endpoint} {there.handle} {there.version} {there.size} {mode}"
     partial = target.with_name(os.fsdecode(partial_name(key)))

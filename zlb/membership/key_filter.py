@@ -49,7 +49,7 @@ class KeyFilter:
     def withholds(self, path: Path, content: bytes) -> bool:
         """Apply all rules to a file that has been read by its path. Raise `OSError`."""
         real = Path(os.path.realpath(path))
-        if self.is_key(content) or self.is_key_name(bytes(real)):
+        if self.is_key(content) or self.is_key_name(os.fsencode(real.name), None, bytes(real.parent)):
             return True
         return any(self._is_state_dir(parent.stat()) for parent in real.parents)
 
@@ -60,9 +60,8 @@ class KeyFilter:
                 errno.EACCES, "it is zlb's state directory, which holds this machine's keys"
             )
 
-    def is_key_name(self, path: bytes, directory: int | None = None) -> bool:
+    def is_key_name(self, name: bytes, directory: int | None, parent: bytes = b"") -> bool:
         """Return whether a state directory keeps a key under this name. Some file systems ignore case."""
-        parent, name = os.path.split(path)
         name = name.lower()
         if name == COMMON_NAME:
             witnesses = (os.path.join(parent, witness) for witness in WITNESSES)
