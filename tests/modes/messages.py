@@ -30,7 +30,7 @@ ROUTINE = (
     r"compiling \S+ \(only the first time\)$",
     r"^zlb submit: found ",
     r"^j-\w+: (complete|found|not found|only \d+ of)",
-    r"^done by ",
+    r"^(this run was )?done by ",
     r"^about [\d.]+ (M )?integers? w\w+ searched twice$",
     r"^the trackers keep j-",
     r"^to (come back to|cancel) it: ",
