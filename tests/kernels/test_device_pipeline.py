@@ -9,7 +9,7 @@ import pytest
 
 from zlb.kernels import KernelError, load_kernel
 from zlb.kernels.devices import launches, programs
-from zlb.kernels.devices.description import WrongResult
+from zlb.kernels.devices.description import DeviceError, WrongResult
 from zlb.kernels.devices.launches import Pipeline
 from zlb.kernels.hashes.gpu import search
 from zlb.kernels.hashes.gpu.range_run import RangeRun
@@ -200,6 +200,20 @@ def test_a_stopped_run_reports_only_what_was_checked(device):
     assert feeder.advance() == [run]
     assert START < run.found.stopped_at < run.launched
     assert [hit.n for hit in run.found.hits] == list_hits(run.found.stopped_at)
+
+
+def test_a_hang_is_noticed_although_every_run_is_stopped_early(device):
+    feeder = Pipeline(device)
+    prepared = make_search()
+    feeder.finish(RangeRun(prepared, START, START + 9, 1))
+    device.rate = 1e-9
+    for _ in range(launches.HANG_S):
+        feeder.runs.append(run := RangeRun(prepared, START, START + 9, 1))
+        feeder.advance()
+        device.sleep(1)
+        run.is_stopped = True
+    with pytest.raises(DeviceError, match="stopped responding"):
+        feeder.advance()
 
 
 @pytest.mark.slow

@@ -3,6 +3,7 @@
 Its GPU seems so fast that only it can finish `QUIET`. The hits lie behind that, in a range that it really searches.
 """
 
+import re
 import signal
 import subprocess
 import sys
@@ -19,6 +20,7 @@ RANGES = QUIET, f"--range={LATE.start}:{LATE.stop}"
 HITS = [n for n in LATE if n % 77 == 0]
 HEAD = "import math, zlb\n@zlb.kernel\ndef puzzle(n):\n    "
 PUZZLE = f"{HEAD}return n % 77 == 0 and n >= {LATE.start}\n"
+ERRORS_ONLY = "sh", "-c", 'exec "$@" 2>&1 >/dev/null', "sh"
 LENDING = {"CUDA_VISIBLE_DEVICES": "0"}
 
 
@@ -67,9 +69,8 @@ print("libcuda" in open("/proc/self/maps").read())
     ids=["giving up", "dense hits"],
 )
 def test_the_cpu_takes_over_with_one_line(stand_in, write, spawn, body, line):
-    errors_only = "sh", "-c", 'exec "$@" 2>&1 >/dev/null', "sh"
     arguments = write(HEAD + body), QUIET, "--hash-on=gpu", "--all"
-    search = spawn(Process, "zlb.cli.commands.submit", *arguments, prefix=errors_only)
+    search = spawn(Process, "zlb.cli.commands.submit", *arguments, prefix=ERRORS_ONLY)
     assert search.wait_for("puzzle.py, .*")[0] == f"puzzle.py, {line}, so the CPU searches instead"
     assert search.end(signal.SIGINT) == 130
 
@@ -86,3 +87,15 @@ def test_a_peer_lends_its_only_slot_and_shows_the_rate_of_its_gpu(stand_in, writ
     wait_until(lambda: any(device["hashrate"] > 10**11 for device in list_devices()))
     assert int(search.wait_for_event("hit")["n"]) in HITS
     assert search.wait_for_event("done")["status"] == "found"
+
+
+def test_a_peer_keeps_a_gpu_that_has_miscomputed_from_later_searches(stand_in, write, peer, spawn):
+    stand_in.configure(fault="false record")
+    lender = peer(more=LENDING)
+    for cause in "native code", "it has miscomputed since the peer started":
+        launches = stand_in.list_launches()
+        arguments = write(), QUIET, "--peer", lender.endpoint
+        search = spawn(Process, "zlb.cli.commands.submit", *arguments, prefix=ERRORS_ONLY)
+        assert re.search(r"\S+: cuda:0 \(Stand-in\) failed: ", search.wait_for(f".*{cause}.*")[0])
+        assert search.end(signal.SIGINT) == 130
+    assert stand_in.list_launches() == launches

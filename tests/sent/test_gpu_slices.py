@@ -1,6 +1,7 @@
 """What becomes of a slice on a peer's GPU. The test plays the scheduler and the peers."""
 
 from concurrent.futures import CancelledError
+from contextlib import closing
 from types import SimpleNamespace
 from unittest.mock import MagicMock, Mock
 
@@ -9,12 +10,15 @@ import pytest
 
 from zlb.calls.client.lifecycle import CallSpec
 from zlb.calls.client.options import DEFAULT_OPTIONS
+from zlb.calls.runners.peer_runner import PeerRunner
 from zlb.calls.sent_gpu import GpuReport
 from zlb.core.devices import WHOLE_DEVICE
+from zlb.core.events import JobProgress
 from zlb.core.grid_errors import WorkerLost
 from zlb.core.work import DeviceDeclined, DeviceLost, Hit, Searched, SearchRange
 from zlb.sent import gpu_slices
 from zlb.sent.gpu_slices import LATE_S, TOO_OLD, GpuSlices
+from zlb.sent.kernel_calls import GPUS_AFTER_NS, KernelCalls
 from zlb.sent.slice_call import SliceEnd
 from zlb.sent.slice_machines import SliceMachines
 
@@ -74,8 +78,8 @@ def test_calls_wait_while_they_give_way():
         (GpuReport(Searched(50, (Hit(7, b"d"),), 5)), Searched(50, [Hit(7, b"d")], 5, author="b")),
         (GpuReport(lost=DeviceLost("it differs", True)), DeviceLost("it differs", True)),
         (GpuReport(declined=DeviceDeclined()), DeviceDeclined()),
-        (GpuReport(obstacle="no driver"), DeviceDeclined("b cannot use its GPU: no driver")),
-        ("TypeError in 0.15.0", DeviceDeclined(f"b cannot use its GPU: {TOO_OLD}")),
+        (GpuReport(obstacle="no driver"), DeviceDeclined("b cannot use its GPU (no driver)")),
+        ("TypeError in 0.15.0", DeviceDeclined(f"b cannot use its GPU ({TOO_OLD})")),
         (WorkerLost("it has left"), DeviceLost("it has left")),
         (CancelledError(), DeviceDeclined()),
     ],
@@ -86,6 +90,40 @@ def test_no_result_fails_the_search(result, outcome):
     (call,) = list_offered(queue)
     call._report(SliceEnd(call, msgspec.msgpack.encode(result) if isinstance(result, GpuReport) else result))
     assert list(slices.take()) == [(1, WORK, outcome)]
+
+
+def test_the_failure_of_a_gpu_names_its_peer(caplog):
+    slices, queue = open_slices()
+    slices.run(1, WORK)
+    (call,) = list_offered(queue)
+    call._report(SliceEnd(call, msgspec.msgpack.encode(GpuReport(lost=DeviceLost("cuda:0 failed\x1b")))))
+    list(slices.take())
+    (line,) = caplog.messages
+    assert line.startswith("b: cuda:0 failed") and "\x1b" not in line
+
+
+def test_gpus_give_way_once_they_have_every_slot():
+    _, queue = open_slices(slots=2)
+    spec = CallSpec("puzzle", Mock(blobs=[]), Mock(), DEFAULT_OPTIONS, None)
+    with closing(KernelCalls(queue, Mock(), spec, MagicMock(total=1000))) as calls:
+        progress = MagicMock(JobProgress, size=1000, done=0, elapsed_ns=GPUS_AFTER_NS)
+        calls.on_event(progress)
+        calls.find_devices()
+        calls.run(1, WORK._replace(device=""))
+        calls.run(2, WORK)
+        assert calls.count_slots() == 1
+        calls.run(3, WORK._replace(device="a GPU 0"))
+        calls.on_event(progress)
+        calls.run(4, WORK)
+        assert len(list_offered(queue)) == 3
+
+
+def test_a_volunteers_gpu_is_not_counted():
+    def make_session(node):
+        return Mock(node=node, is_volunteer=node == "v", status=Mock(gpus=2), explain_misfit=lambda needs: "")
+
+    runner = Mock(_scheduler=Mock(sessions={node: make_session(node) for node in "tv"}))
+    assert PeerRunner.count_gpus(runner, DEFAULT_OPTIONS.resources) == {"t": 2}
 
 
 def test_a_late_slice_is_given_back_once_but_a_question_waits(monkeypatch):

@@ -12,6 +12,7 @@ from zlb.core.work import DeviceDeclined, DeviceLost, Searched
 from zlb.drivers.devices.choice import choose_devices
 from zlb.drivers.devices.kernel_search import DeviceKernelSearch
 from zlb.drivers.devices.on_demand import OnDemandDevice
+from zlb.drivers.devices.process import describe_loss
 from zlb.drivers.devices.rate_notes import write_note
 from zlb.kernels.copies.kernel_copy import LoadedCopy
 
@@ -56,16 +57,18 @@ def search_slice(
     loaded.guard.check()
     if isinstance(outcome, DeviceLost):
         device.release()  # the submitter decides whether there is another attempt
-        return GpuReport(lost=outcome)
+        write_note(device.info.model, "failed", loaded.kernel.name, 0.0)
+        return GpuReport(lost=outcome._replace(detail=describe_loss(device.info, outcome)))
     if isinstance(outcome, DeviceDeclined):
         return GpuReport(declined=outcome)
     if outcome.busy_ns:
         per_s = (outcome.stopped_at - integers.start) * SECOND / outcome.busy_ns
-        write_note(device.info.model, loaded.kernel.name, per_s)
+        write_note(device.info.model, "hashing", loaded.kernel.name, per_s)
     return GpuReport(searched=outcome._replace(hits=tuple(outcome.hits)))
 
 
 @cache
 def _open_device() -> OnDemandDevice:
-    """The worker sees only the GPU that it has reserved."""
-    return OnDemandDevice(choose_devices(["gpu"]).devices[0], lambda run_id, outcome: None, nice=0)
+    """The worker sees only the GPU that it has reserved. The submitter warns of failures, with the peer's name."""
+    info = choose_devices(["gpu"]).devices[0]
+    return OnDemandDevice(info, lambda run_id, outcome: None, nice=0, warns=False)

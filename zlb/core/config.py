@@ -80,6 +80,8 @@ class DeviceConfig(Struct, frozen=True):
     """Whether the CPU slots hash beside them."""
     tries_others: bool = False
     """Whether they are asked to run the other kernels too, job by job."""
+    takes_slot: bool = False
+    """Whether each occupies a CPU slot while it runs."""
 
 
 class WorkerConfig(Struct, frozen=True):

@@ -23,12 +23,13 @@ from zlb.core import humanize
 from zlb.core.config import DeviceConfig
 from zlb.core.ids import NodeId, RunId
 from zlb.core.work import DeviceDeclined, DeviceLost, Hits, Outcome, SearchRange
+from zlb.drivers.devices.process import warn_of_loss
 from zlb.sent.slice_call import SliceCall, SliceEnd, SliceTerms
 from zlb.sent.slice_machines import SliceMachines, show_peer
 
 LATE_S = 5.0
 """A slice waits for at most one other on its GPU, and each ends after a second."""
-TOO_OLD = "its zlb cannot run a kernel there, so upgrade it"
+TOO_OLD = "its zlb needs an upgrade"
 
 
 @dataclass
@@ -75,7 +76,7 @@ class GpuSlices:
                 self._peers |= {f"{peer} GPU {number}": peer for number in range(count)}
         models = tuple((name, "") for name in self._peers)
         has_free_slots = self._queue.count_slots() > self.count_working()
-        return DeviceConfig(models, uses_cpu=has_free_slots, tries_others=True)
+        return DeviceConfig(models, uses_cpu=has_free_slots, tries_others=True, takes_slot=True)
 
     def run(self, run_id: RunId, work: SearchRange) -> None:
         self._runs[run_id] = _GpuRun(work, time.monotonic())
@@ -138,5 +139,8 @@ class GpuSlices:
             report = msgspec.msgpack.decode(end.result, type=GpuReport)
         if searched := report.searched:
             return searched._replace(hits=Hits.of(searched.hits), author=peer)
-        obstacle = humanize.text(f"{show_peer(peer)} cannot use its GPU: {report.obstacle}")
-        return report.lost or report.declined or DeviceDeclined(obstacle)
+        if lost := report.lost:
+            warn_of_loss(lost, humanize.text(f"{show_peer(peer)}: {lost.detail}"))
+            return lost
+        obstacle = humanize.text(f"{show_peer(peer)} cannot use its GPU ({report.obstacle})")
+        return report.declined or DeviceDeclined(obstacle)

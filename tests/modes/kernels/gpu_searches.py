@@ -50,9 +50,9 @@ def preferring_gpus() -> Iterator[Watch]:
         is_shared = slots.config.uses_cpu and watch.searched > 0 and needs_cpu(slots, kernel, job, cpu_power)
         return watch.has_lost_device or is_unfit or is_shared
 
-    def count(slots, now, name, job, outcome, cpu_power):
+    def count(slots, now, name, job, outcome, *cpu):
         watch.searched += isinstance(outcome, Searched)
-        judge_run(slots, now, name, job, outcome, cpu_power)
+        judge_run(slots, now, name, job, outcome, *cpu)
 
     with (
         patch.object(DeviceSlots, "needs_cpu", waits),

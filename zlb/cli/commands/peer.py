@@ -441,6 +441,7 @@ def serve(
     from zlb.drivers.process_setup import prepare_process
     from zlb.drivers.state_dir import State
     from zlb.drivers.system.directories import PEER_STATE_VARIABLE
+    from zlb.drivers.system.gpus import PEER_TOKEN_VARIABLE
     from zlb.drivers.system.priorities import lower_session_priority
     from zlb.membership.peer_readiness import ServingEntry
     from zlb.peer.run_peer import PeerEvent, PeerStarted, run_peer
@@ -454,6 +455,7 @@ def serve(
         if isinstance(event, PeerStarted) and is_lasting and not is_silent:
             journal.say(f"this peer keeps running if its terminal is closed; to stop it: kill {os.getpid()}")
 
+    os.environ[PEER_TOKEN_VARIABLE] = os.urandom(8).hex()
     if options.grid:
         os.environ[PEER_STATE_VARIABLE] = str(state_dir.absolute())
     entry = entry or _list_peer(given)

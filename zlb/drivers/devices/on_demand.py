@@ -2,24 +2,25 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable
 
 from zlb.core.ids import RunId
 from zlb.core.work import DeviceLost, Measure, Outcome, SearchRange, WorkFailed
-from zlb.drivers.devices.process import DeviceProcess, describe_loss
+from zlb.drivers.devices.fault_marks import has_miscomputed, mark_miscomputing
+from zlb.drivers.devices.process import DeviceProcess, describe_loss, warn_of_loss
 from zlb.kernels.devices.description import DeviceInfo
 from zlb.kernels.functions.gpu.orders import RangeAnswer, RangeOrder
-
-log = logging.getLogger("zlb.kernels")
 
 
 class OnDemandDevice:
     """A device whose first run starts a process. One that has failed loses every run until `release`."""
 
-    def __init__(self, device: DeviceInfo, on_done: Callable[[RunId, Outcome], None], nice: int) -> None:
+    def __init__(
+        self, device: DeviceInfo, on_done: Callable[[RunId, Outcome], None], nice: int, warns: bool = True
+    ) -> None:
         self.info = device
+        self._warns = warns
         self._on_done = on_done
         self._nice = nice
         self._lock = threading.Lock()
@@ -65,15 +66,17 @@ class OnDemandDevice:
 
     def _start(self) -> DeviceProcess | DeviceLost:
         if self._process is None:
+            if has_miscomputed(self.info):
+                return self._note_loss(DeviceLost("it has miscomputed since the peer started", True))
             try:
-                self._process = DeviceProcess(self.info, self._on_done, self._warn, self._nice)
+                self._process = DeviceProcess(self.info, self._on_done, self._note_loss, self._nice)
             except OSError as error:
-                loss = DeviceLost(f"its process did not start: {error}")
-                self._warn(loss)
-                return loss
+                return self._note_loss(DeviceLost(f"its process did not start: {error}"))
         return self._process
 
-    def _warn(self, loss: DeviceLost) -> None:
-        fate = "It is no longer used" if loss.has_miscomputed else "It will be tried again"
-        line = describe_loss(self.info, loss)
-        log.warning("%s. %s: other devices, or else the CPU, take over its work", line, fate)
+    def _note_loss(self, loss: DeviceLost) -> DeviceLost:
+        if loss.has_miscomputed:
+            mark_miscomputing(self.info)
+        if self._warns:
+            warn_of_loss(loss, describe_loss(self.info, loss))
+        return loss

@@ -30,13 +30,13 @@ from zlb.core.work import DeviceLost, Measure, Outcome, SearchRange, WorkFailed
 from zlb.drivers.devices import messages
 from zlb.drivers.system.process_trees import ProcessTree
 from zlb.green_threads import make_queue
-from zlb.kernels.devices.description import DeviceInfo
+from zlb.kernels.devices.description import HANG_S, HUNG, DeviceInfo
 from zlb.kernels.functions.gpu.orders import RangeAnswer, RangeOrder
 
 log = logging.getLogger("zlb.kernels")
 
 TICK_S = 1.0
-HANG_TICKS = 20
+HANG_TICKS = HANG_S
 COMPILE_TICKS = 300
 """How long a child with runs may be silent, also while it starts or compiles. Counting ticks instead of reading a clock
 leaves out the time in which the machine was suspended."""
@@ -59,7 +59,7 @@ class DeviceProcess:
         self,
         device: DeviceInfo,
         on_done: Callable[[RunId, Outcome], None],
-        on_lost: Callable[[DeviceLost], None],
+        on_lost: Callable[[DeviceLost], object],
         nice: int,
     ) -> None:
         self.device = device
@@ -184,9 +184,9 @@ class DeviceProcess:
                 ticks_left = self._ticks_left
             if ticks_left == COMPILE_TICKS - NOTE_TICKS and not has_noted:
                 has_noted = True
-                log.info("compiling for %s (once for each length of message)", self.device.name)
+                log.info("compiling for %s (the code is then cached)", self.device.name)
             if ticks_left < 0:
-                self._lose("its driver stopped responding")
+                self._lose(HUNG)
 
     def _end(self, run_id: RunId, outcome: Outcome | RangeAnswer) -> None:
         with self._lock:
@@ -210,6 +210,11 @@ class DeviceProcess:
 
 def describe_loss(device: DeviceInfo, loss: DeviceLost) -> str:
     return f"{device.name} ({device.model}) failed: {loss.detail}"
+
+
+def warn_of_loss(loss: DeviceLost, line: str) -> None:
+    fate = "It is no longer used" if loss.has_miscomputed else "It will be tried again"
+    log.warning("%s. %s: other devices, or else the CPU, take over its work", line, fate)
 
 
 def describe_exit(code: int | None, printed: bytes) -> str:

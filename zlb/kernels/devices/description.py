@@ -8,6 +8,10 @@ from msgspec import Struct
 from zlb.kernels.targets.gpus import OPENCL, make_nvidia_target
 from zlb.kernels.targets.target import Target
 
+HANG_S = 20
+"""A device that makes no progress for so long has failed."""
+HUNG = "its driver stopped responding"
+
 
 class DeviceError(Exception):
     """Raised if a device cannot be used, or not any more. The text is one line for the user."""

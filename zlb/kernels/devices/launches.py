@@ -19,7 +19,7 @@ from collections.abc import Callable, Hashable, Iterable
 from typing import Any, NamedTuple, Protocol
 from weakref import WeakSet
 
-from zlb.kernels.devices.description import WrongResult
+from zlb.kernels.devices.description import HANG_S, HUNG, DeviceError, WrongResult
 from zlb.kernels.devices.interface import Device, Launch, LaunchArguments, Loop
 from zlb.kernels.devices.programs import Programs
 
@@ -166,6 +166,8 @@ class Pipeline[R: Run[Any]]:
         """Check the launches that are done, and enqueue others. Return the runs that are over."""
         while self._flights and self._flights[0].launch.is_done:
             self._collect(self._flights.popleft())
+        if self.waited_s > HANG_S:  # the parent would take the ends of stopped runs for progress
+            raise DeviceError(HUNG)
         over = [run for run in self.runs if run.is_over]
         for run in over:
             self.runs.remove(run)

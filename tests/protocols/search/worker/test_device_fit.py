@@ -1,10 +1,12 @@
 """A worker whose device may or may not suit a user's kernel."""
 
 import pytest
+from msgspec.structs import replace
 
 from tests.support.link_facts import MEMBER
 from tests.support.workers import Bench
 from zlb.core.config import DeviceConfig, WorkerConfig
+from zlb.core.devices import WHOLE_DEVICE
 from zlb.core.limits import MS, SECOND
 from zlb.core.work import DeviceDeclined, DeviceLost, Searched, SearchRange, WorkFailed
 from zlb.protocols.search.worker.device_fit import ASK_NS, REST_NS_MIN
@@ -88,6 +90,23 @@ def test_the_cpu_helps_a_device_that_is_slower(bench):
     bench.search_on_gpu(int(1.5 * CPU_RATE))
     assert bench.is_cpu_used() and len(bench.list_runs()) == 2
     assert bench.list_warnings() == []
+
+
+@pytest.mark.parametrize(("per_s", "rests"), [(CPU_RATE // 2, True), (int(1.5 * CPU_RATE), False)])
+def test_a_device_gives_its_slot_back_to_a_faster_core(per_s, rests):
+    bench = GpuBench().start(replace(DEVICES, takes_slot=True))
+    bench.answer()
+    for _ in range(2):
+        bench.search_on_gpu(per_s)
+    assert bool(bench.list_runs()) != rests
+    assert bench.list_warnings() == [f"{GPU} is slower than one core, so the CPU searches instead"] * rests
+
+
+def test_a_device_is_not_asked_while_a_call_has_its_gpu(bench):
+    bench.answer(DeviceDeclined())
+    bench.core._queue.devices._account.used["0"] = WHOLE_DEVICE
+    bench.tick(ASK_NS)
+    assert bench.is_cpu_used() and not bench.list_runs()
 
 
 def test_a_hindered_device_goes_on_beside_the_cpu_while_it_is_faster(bench):

@@ -9,7 +9,8 @@
 
 The question is a run without integers. So nothing waits for a compiler, a driver or a busy GPU, and the CPU searches
 until the device is ready. A device is *hindered* while the host needs longer for its results than it has searched.
-That may still be far faster than the CPU, so both then search, and their rates decide.
+That may still be far faster than the CPU, so both then search, and their rates decide. A device that occupies a slot
+also waits if it is slower than that slot.
 """
 
 from enum import Enum, auto
@@ -21,7 +22,7 @@ ASK_NS = 100 * MS
 """The pause between two questions to a device that compiles."""
 REST_NS_MIN = 2 * SECOND
 REST_NS_MAX = 600 * SECOND
-"""A hindered device that has lost to the CPU is tried again after this time, as later integers may suit it better."""
+"""A device that has lost to the CPU is tried again after this time, as later integers may suit it better."""
 
 
 class FitPhase(Enum):
