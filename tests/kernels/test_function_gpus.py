@@ -61,6 +61,15 @@ def hex_tests(n):
     return text.startswith("0e") + 2 * text.endswith("a7") + 4 * (text[3:6] == "f0c") + 8 * (text[:2] == "0G")
 
 
+def mixed_hex_tests(n):
+    text = hashlib.md5(f"{n:012}".encode()).hexdigest()
+    return (
+        (text[0] + text[0] == "12")
+        + 2 * (text[0] + "x" == "1y")
+        + 4 * (text[1] + "x" + text[1] == "ax" + "a")
+    )
+
+
 def sha_zeros(n):
     return hashlib.sha256(b"abc" + str(n).encode()).hexdigest().startswith("00")
 
@@ -101,6 +110,7 @@ def slow_from_20000(n):
     ("function", "integers"),
     [
         (hex_tests, range(10**9 - 3001, 10**9 + 30_007)),
+        (mixed_hex_tests, range(5000)),
         (sha_zeros, range(10**12 + 999, 10**12 + 40_001)),
         (row_ends, range(2**63 - 100_001, 2**63)),
     ],
@@ -117,6 +127,14 @@ def test_python_computes_what_a_gpu_cannot_do_exactly(device, function, left):
     assert hits == loop_plainly(function, range(3000)) and calls in left
 
 
+@pytest.mark.parametrize("start", range(1021, 1029))
+def test_no_integer_below_the_range_is_reported(device, start):
+    def is_low(n):
+        return n < 1030
+
+    assert search(device, is_low, range(start, 3000))[0] == loop_plainly(is_low, range(start, 3000))
+
+
 def test_an_endless_integer_behind_the_wanted_hits_blocks_nothing(device):
     assert search(device, never_ends_at_700, range(10**5), hits_max=3) == ([(0, 1), (300, 1), (600, 1)], 0)
 
@@ -130,6 +148,22 @@ def test_a_device_passes_its_proof_with_integers_that_spend_their_budget(device,
 def test_a_thread_reports_an_overflow_instead_of_running_for_long():
     ptx = compile_ptx(translate(slow_from_20000).threads, TARGET)
     assert re.search(r"atom\.\S*add\.u64\s+\S+, \S+, 4096;", ptx)
+
+
+def test_a_long_loop_of_constant_length_spends_its_budget():
+    def long_loop(n):
+        for _ in range(10**9):
+            n = n * 3 % 1024
+        return n
+
+    assert KernelLoop(translate(long_loop), TARGET, 64).twin.compute(1) < 0
+
+
+def test_each_thread_of_a_launch_has_an_arena():
+    translation = translate(long_list)
+    loop = KernelLoop(translation, TARGET, 64)
+    threads, *_ = KernelOrder(loop, range(1, 257), loop.choose_columns(256), 1).make_arguments(0)
+    assert threads == 65 and loop.program.scratch_bytes >= threads * translation.threads.arena_bytes > 0
 
 
 def test_an_exception_is_pythons(device):
@@ -191,6 +225,10 @@ class TestChecks:
     def test_wrong_records_are_noticed(self, order, records):
         with pytest.raises(WrongResult):
             self.read(order, records)
+
+    def test_a_run_ends_right_after_the_last_wanted_hit(self, order):
+        checksum = CHECKSUM_MARK | order.loop.twin.repeat(order.sample).checksum % 2**32
+        assert KernelRun(order.loop, 1001, 1014, 1).read_result(order, [1005, 1010, checksum]) == 1006
 
     def test_a_wrong_checksum_is_noticed_although_the_hits_are_right(self, order):
         assert order.loop.twin.repeat(range(1004, 1008)).checksum

@@ -17,6 +17,7 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 
+
 from tests.modes.kernels.gpu_searches import play_whole
 from tests.modes.kernels.player import count_python_calls, find_fault, load_puzzle, try_call
 from tests.modes.kernels.programs import DrawnKernel, draw_kernel
@@ -27,6 +28,7 @@ from zlb.drivers.devices.kernel_search import DeviceKernelSearch
 from zlb.drivers.devices.on_demand import OnDemandDevice
 from zlb.kernels.functions.gpu import search as gpu_search
 from zlb.kernels.interface import Found, Hits
+from zlb.search.kernel_order import explain_order
 
 ROUNDS_MAX = 4
 """The spans are searched again for as long as Python's part shrinks, so that widened code is compared too."""
@@ -68,6 +70,8 @@ def play(drawn: DrawnKernel, device: OnDemandDevice, is_faulty: bool = False) ->
     """Return what `player.play` does. The warning is a remark."""
     with TemporaryDirectory() as folder, warnings.catch_warnings(action="ignore"):
         puzzle = load_puzzle(drawn, Path(folder))
+        if explain_order(puzzle):  # plain Python computes it
+            return {"fault": "", "warnings": [NOT_FOR_GPUS], "left": 0}
         check = puzzle.checker(drawn.params)
         expected = {n: try_call(check, n) for span in drawn.spans for n in range(*span)}
         raising = sum(isinstance(result, type) for result in expected.values())
