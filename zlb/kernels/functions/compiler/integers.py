@@ -201,12 +201,14 @@ def narrow_bits(flow: Flow, bits: str, width: int, result: Int) -> Value:
 
 
 def _keep_low_word(flow: Flow, value: Value, mask: Value) -> Value:
-    """On a GPU, return only 32 bits of a longer value if the mask needs no more. LLVM then computes only those."""
+    """On a GPU, return only 32 bits of a longer value if the mask needs no more. LLVM then computes only those.
+
+    Even a cut integer has a whole word of valid bits.
+    """
     bounds = value.bounds
     is_longer = count_bits(bounds.lo, bounds.hi) > 32 and bounds.lo < bounds.hi
     is_short_mask = 0 <= mask.bounds.lo <= mask.bounds.hi < 2**32 and not mask.bounds.origins
-    is_known = not bounds.origins or bounds.valid >= 32
-    if not (flow.findings.plan.target.runs_threads and is_longer and is_short_mask and is_known):
+    if not (flow.findings.plan.target.runs_threads and is_longer and is_short_mask):
         return value
     word = opaque.hide(flow, flow.resize(value, 32))
     return Value(Int(0, 2**32 - 1), (flow.emit(f"zext i32 {word} to i64"),))
