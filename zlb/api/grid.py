@@ -531,7 +531,7 @@ class Grid(Executor):
     def search(
         self,
         kernel: str | Kernel,
-        numbers: range | None = None,
+        numbers: range | Sequence[range] | None = None,
         *,
         words: str | Path | None = None,
         until: str | int = "first",
@@ -557,6 +557,9 @@ class Grid(Executor):
 
         Instead of `numbers` it can search `words`, the lines of a file: `grid.search("md5", words="list.txt",
         digest=…)`. Hits then have a `word`. This runs where functions of yours do, and ends with this program.
+
+        With a list of ranges, a function gets one integer of each, in the order of `itertools.product`, and its hits
+        have them as `args`. A function of a `str` or of `bytes` gets the words of a `mask`.
 
         The search ends after the `"first"` hit, the `"lowest"` one, a number of hits, or `"all"`. With
         `digests=[…]`, `"first"` waits for a hit of each. With `mask="?u?l?d"`, `numbers` defaults to all its strings.

@@ -7,6 +7,10 @@
     decimal = digits ["." digits] [("e" | "E") ["+"] digits]        whole in the end, suffix included
     suffix  = "k" | "M" | "G" | "T" | "Ki" | "Mi" | "Gi" | "Ti"
 
+The range of a kernel's parameter may also have negative numbers and a step:
+
+    signed  = [["-"] sum] ":" ["+" | "-"] sum [":" ["-"] sum]
+
 `_` may stand between digits, blanks between the parts. Nothing is evaluated by Python.
 """
 
@@ -76,12 +80,8 @@ def parse_range(text: str) -> Span:
     parser = _Parser(text)
     start_at = parser.next.position
     start = 0 if parser.next.sign == ":" else parser.sum("start")
-    if parser.next.sign != ":":
-        first, dash, last = text.partition("-")
-        meant = f"; did you mean {first.strip()}:{last.strip()}?" if dash and first.strip() else ""
-        raise parser.error(f"a range needs a colon: A:B, A:+N or :B{meant}")
+    parser.take_colon()
     _within_64_bits(start, "start", text, start_at)
-    parser.take()
     counted = parser.next.sign == "+"
     if counted:
         parser.take()
@@ -95,6 +95,36 @@ def parse_range(text: str) -> Span:
     if start > stop:
         raise RangeError(f"the range is reversed: it starts at {start} and ends at {stop}", text, stop_at)
     return start, stop
+
+
+def is_signed_range(text: str) -> bool:
+    """Whether `text` has a leading minus or a step, so that only `parse_signed_range` may accept it."""
+    return re.search(r"(^|:)\s*-|:.*:", text) is not None
+
+
+def parse_signed_range(text: str) -> range:
+    """The range that `text` means, which is not empty; raises `RangeError` and nothing else."""
+    parser = _Parser(text)
+    start = 0 if parser.next.sign == ":" else parser.sum("start", is_signed=True)
+    parser.take_colon()
+    is_counted = parser.next.sign == "+"
+    if is_counted:
+        parser.take()
+    end_at = parser.next.position
+    end = parser.sum("count" if is_counted else "end", is_signed=not is_counted)
+    step = 1
+    if parser.next.sign == ":":
+        parser.take()
+        step_at = parser.next.position
+        step = parser.sum("step", is_signed=True)
+        if step == 0:
+            raise RangeError("the step is 0", text, step_at)
+    if parser.next.sign != END:
+        raise parser.error("unexpected text after the range")
+    integers = range(start, start + end * step if is_counted else end, step)
+    if not integers:
+        raise RangeError("the range is empty: its step does not lead from its start to its end", text, end_at)
+    return integers
 
 
 def parse_integer(text: str) -> int:
@@ -142,13 +172,20 @@ class _Parser:
         self.next = next(self._tokens, taken)
         return taken
 
+    def take_colon(self) -> None:
+        if self.next.sign != ":":
+            first, dash, last = self.text.partition("-")
+            meant = f"; did you mean {first.strip()}:{last.strip()}?" if dash and first.strip() else ""
+            raise self.error(f"a range needs a colon: A:B, A:+N or :B{meant}")
+        self.take()
+
     def error(self, reason: str) -> RangeError:
         """An error at the next token."""
         return RangeError(reason, self.text, self.next.position)
 
-    def sum(self, what: str) -> int:
+    def sum(self, what: str, is_signed: bool = False) -> int:
         """Powers added and subtracted, from left to right."""
-        value = self._power(what)
+        value = 0 if is_signed and self.next.sign == "-" else self._power(what)
         while self.next.sign in ("+", "-"):
             sign = self.take().sign
             term = self._power("")

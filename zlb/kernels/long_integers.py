@@ -25,16 +25,23 @@ NAMED_MAX = 5
 log = logging.getLogger("zlb.long_integers")
 
 
+def name_integer(n: int) -> str:
+    return f"n = {n}"
+
+
 class Position:
     """The integer that the calling thread computes, for as long as it is within `with`.
 
     `named` has those that this search has named. `read` runs in other threads, and returns None between integers.
     """
 
-    def __init__(self, kernel: str, named: set[int]) -> None:
+    def __init__(
+        self, kernel: str, named: set[int], name_candidate: Callable[[int], str] = name_integer
+    ) -> None:
         self.read: Callable[[], int | None] = _read_nothing
         self._kernel = kernel
         self._named = named
+        self._name_candidate = name_candidate
         self._last: int | None = None
         self._ticks = 0
         """How long that has been the same. Unlike a clock, ticks do not count while the process is suspended."""
@@ -78,7 +85,7 @@ class Position:
         is_long = self._ticks * TICK_S >= LONG_S
         if is_long and n not in self._named and len(self._named) < NAMED_MAX:
             self._named.add(n)
-            text = f"kernel {self._kernel} has not returned for n = {n} after {LONG_S:g} s"
+            text = f"kernel {self._kernel} has not returned for {self._name_candidate(n)} after {LONG_S:g} s"
             log.warning(text, extra={"kernel": self._kernel})
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from zlb.kernels.function_kernel import FunctionKernel
-from zlb.kernels.functions.user_function import UserFunction, bind
+from zlb.kernels.functions.user_function import UserFunction
 from zlb.kernels.interface import Found, Hits
 from zlb.kernels.long_integers import Position
 from zlb.kernels.python_turns import python_turn
@@ -21,9 +21,9 @@ class PlainLoop(PlainFlagSearch):
     """A loop over the ascending `spans` that goes on only as far as somebody asks; implements `Search`."""
 
     def __init__(
-        self, kernel: UserFunction, compute: Callable[[int], Any], spans: Sequence[tuple[int, int]]
+        self, kernel: UserFunction, values: tuple[Any, ...], spans: Sequence[tuple[int, int]]
     ) -> None:
-        self._kernel, self._compute, self._spans = kernel, compute, spans
+        self._kernel, self._compute, self._spans = kernel, kernel.bind(values), spans
         self._next = 0
         """All integers of the spans below it have been computed."""
         self._numbers = array("Q")
@@ -34,7 +34,7 @@ class PlainLoop(PlainFlagSearch):
         self._named: set[int] = set()
 
     def search(self, start: int, stop: int, stop_flag: Any, hits_max: int) -> Found:
-        with Position(self._kernel.name, self._named) as position, python_turn:
+        with Position(self._kernel.name, self._named, self._kernel.name_candidate) as position, python_turn:
             self._advance(start, stop, stop_flag, hits_max, position)
         first = bisect_left(self._numbers, start)
         last = min(bisect_left(self._numbers, stop), first + hits_max)
@@ -82,7 +82,7 @@ class OrderedKernel(FunctionKernel):
         self, kernel: FunctionKernel, params: Mapping[str, object], spans: Sequence[tuple[int, int]]
     ) -> None:
         super().__init__(kernel.function)
-        self._loop = PlainLoop(kernel, bind(kernel.function, kernel.read(params)), spans)
+        self._loop = PlainLoop(kernel.for_search(params), kernel.read(params), spans)
 
     def checker(self, params: Mapping[str, object]) -> Callable[[int], bytes | None]:
         return self._loop.check

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
@@ -35,7 +35,7 @@ from zlb.drivers.run_executor import RunExecutor
 from zlb.drivers.runtime import OnEvent, count_cores, run_reactor
 from zlb.drivers.state_dir import State, new_identity
 from zlb.drivers.stop_token import StopToken
-from zlb.kernels.functions.user_function import UserFunction
+from zlb.kernels.function_kernel import FunctionKernel
 from zlb.membership.grid_target import GridTarget
 from zlb.protocols.search.coordinator.checkpoints import ResumedState
 from zlb.search.checkpoint_file import SearchCheckpoint
@@ -133,7 +133,7 @@ def coordinate(
     ended: list[JobEnded] = []
     refusals: list[str] = []
     has_accused = False
-    is_function = isinstance(request.kernel, UserFunction)
+    is_function = isinstance(request.kernel, FunctionKernel)
     guard = ConfirmationGuard()
     hint = GpuHint(request)
     oracle = request.make_oracle()
@@ -162,7 +162,11 @@ def coordinate(
     else:
         reactor = _prepare_alone(request, oracle, resumed, state, watch, calls)
     on_start(reactor)
-    with guard.watch(job.kernel, request.timeout_ns, stop) if is_function else nullcontext():
+    watching: AbstractContextManager[None] = nullcontext()
+    if isinstance(request.kernel, FunctionKernel):
+        name_candidate = request.kernel.for_search(request.params).name_candidate
+        watching = guard.watch(job.kernel, request.timeout_ns, stop, name_candidate)
+    with watching:
         run_reactor(reactor, stop)
     if not ended:
         raise ZlbError("shutdown timed out: the job's result is unknown", ExitCode.FAILED)

@@ -9,6 +9,7 @@ from zlb.core import humanize
 from zlb.core.ids import Span
 from zlb.core.limits import INTEGERS_MAX
 from zlb.kernels import KernelError
+from zlb.kernels.candidates import read_candidates
 from zlb.kernels.hashes.puzzles.encoding import ENCODINGS, Encoding, read_encoding
 from zlb.search.request import DEFAULT_ENCODING, SearchRequest
 
@@ -25,6 +26,8 @@ class LeftOut(NamedTuple):
 
 def choose_default_span(params: Mapping[str, object], hashes: bool) -> Span:
     """Return the whole key space of a pattern such as `[a-z]:7`, or else what can be encoded of `DEFAULT_SPAN`."""
+    if candidates := read_candidates(params):
+        return 0, candidates.size
     encoding = _find_encoding(params)
     if hashes and encoding.is_padded_text:
         return 0, encoding.capacity
@@ -38,6 +41,13 @@ def find_left_out(request: SearchRequest) -> LeftOut | None:
     """
     if request.words is not None or request.header is not None:
         return None
+    if candidates := request.candidates:
+        missing = candidates.size - request.size
+        return (
+            LeftOut(missing, f"{humanize.share(missing, candidates.size)} of {candidates.title}")
+            if missing
+            else None
+        )
     encoding = _find_encoding(request.params)
     if request.hashes and encoding.is_padded_text:
         return _find_missing_strings(encoding, request.size)

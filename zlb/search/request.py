@@ -23,9 +23,11 @@ from zlb.kernels.hashes.kernel import HashKernel
 from zlb.kernels.hashes.puzzles.encoding import describe_foreign_syntax, read_encoding
 from zlb.kernels.hashes.puzzles.masks import MASK_MARK
 from zlb.membership.grid_target import GridTarget
+from zlb.search.candidate_params import recall_candidates
 from zlb.search.result_checker import make_oracle
 
 if TYPE_CHECKING:
+    from zlb.kernels.candidates import Candidates
     from zlb.kernels.copies.snapshot import KernelSnapshot
     from zlb.search.kernel_code import KernelCode
     from zlb.search.kernel_runs import Accuse, KernelRuns
@@ -194,10 +196,17 @@ class SearchRequest(NamedTuple):
         """How integers are written; None if there is no message to write them into."""
         return str(self.params.get("encoding", DEFAULT_ENCODING)) if self.hashes else None
 
+    @property
+    def candidates(self) -> Candidates | None:
+        """The words or tuples that the integers stand for, in a search with a user's function."""
+        return recall_candidates(self.job.kernel, self.job.params)
+
     def list_written(self, numbers: Iterable[int]) -> list[str] | None:
         """Return the characters that were hashed for each, if they are padded, of another alphabet, or lines."""
         if self.words is not None:
             return list(map(self.words.__getitem__, numbers))
+        if candidates := self.candidates:
+            return list(map(candidates.spell, numbers))
         if not self.hashes:
             return None
         encoding = read_encoding(self.encoding)

@@ -52,7 +52,7 @@ PROGRESS_NS = 50 * MS
 class WordHit(Hit):
     """A hit with its text, as which it prints: a candidate of a mask, or line `n` of a list, counted from 1."""
 
-    word: str
+    word: str = ""
 
     def __new__(cls, n: int, digest: bytes, word: str = "") -> WordHit:
         hit = super().__new__(cls, n, digest)
@@ -64,7 +64,7 @@ class WordHit(Hit):
 
 
 class EncodedHit(WordHit):
-    """A hit of a padded encoding. It has its text too, but prints as a plain `Hit`, on which programs rely."""
+    """A hit of an encoding. It has its text too, but prints as a plain `Hit`, on which programs rely."""
 
     def __repr__(self) -> str:
         return repr(Hit(*self))

@@ -7,9 +7,11 @@ from typing import NamedTuple
 from zlb.core import humanize
 from zlb.core.errors import RemoteProtocolError
 from zlb.core.work import is_named_task
+from zlb.kernels.candidates import Candidates
 from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.kernels.hashes.puzzles.encoding import Encoding, read_encoding
 from zlb.kernels.interface import KernelError
+from zlb.search.candidate_params import recall_candidates
 from zlb.search.request import DEFAULT_ENCODING, DEFAULT_MATCH
 from zlb.wire import values
 
@@ -19,7 +21,7 @@ ERROR_START = values.pack({"error": None})[:-1]
 
 class JobGoal(NamedTuple):
     description: str = ""
-    encoding: Encoding | None = None
+    encoding: Encoding | Candidates | None = None
     is_task: bool = False
 
     def written(self, n: int) -> str | None:
@@ -29,6 +31,8 @@ class JobGoal(NamedTuple):
 
 def read_goal(kernel: str, packed: bytes) -> JobGoal:
     """The parameters come from the network. Those that are absent, invalid or of another kernel give no description."""
+    if candidates := recall_candidates(kernel, packed):
+        return JobGoal(f"hits among {candidates.title}", candidates)
     if kernel not in HASHES:
         return JobGoal(is_task=is_named_task(kernel))
     try:

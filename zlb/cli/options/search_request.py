@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from zlb.cli.options.block_headers import TESTS_MAX, find_wrong_order, integer_spans
+from zlb.cli.options.candidate_ranges import assign_ranges, describe_overlap
 from zlb.cli.options.digest_lists import read_digest_file, suggest_hash
 from zlb.cli.options.kernel_params import merge_params
 from zlb.cli.options.reachable_peers import select_target
@@ -148,7 +149,11 @@ def refuse_conflicts(flags: SubmitFlags) -> None:
 def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest, str]:
     """Return what is to be searched, and a warning if it is probably not what the user meant. See `place_request`."""
     kernel, name, params = choose_kernel(flags)
-    ranges, overlapped = merge(flags.range or (choose_default_span(params, isinstance(kernel, HashKernel)),))
+    try:
+        params, chosen = assign_ranges(kernel, params, flags.range)
+        ranges, overlapped = merge(chosen or (choose_default_span(params, isinstance(kernel, HashKernel)),))
+    except KernelError as error:
+        raise click.UsageError(str(error)) from None
     header = None
     spans = ranges
     if flags.header is not None:
@@ -175,7 +180,7 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
         from zlb.api.kernel_digests import digest_kernel
 
         request = request._replace(code=digest_kernel(kernel, flags.if_changed))
-    warnings = ["ranges overlap: integers in both are searched once"] if overlapped else []
+    warnings = [describe_overlap(kernel, params)] if overlapped else []
     if flags.target is not None and isinstance(kernel, HashKernel):
         warnings += _doubt_target(kernel, params, flags.target)
     return request, "; ".join(warnings)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -88,13 +89,14 @@ class SubmitFlags(shared.Flags):
         type=TypedPuzzleType(),
         help='A puzzle as written in a challenge: \'sha256(X + "YNT7") = "9a1f..."\'.',
     )
-    range: tuple[Span, ...] = flag(
+    range: tuple[Span | builtins.range, ...] = flag(
         "-r",
         type=RangesType(),
         multiple=True,
         callback=join_ranges,
         show_default="0:2**32, or all strings of a --mask or padded --encoding",
-        help="A:B ends before B; also A:+N, :B, @FILE, with 2**32, 1e6, 4Gi, 0xff. Repeatable.",
+        help="A:B ends before B; also A:+N, :B, @FILE, with 2**32, 1e6, 4Gi, 0xff. Repeatable: "
+        "a kernel of several integers takes one for each, also as -9:9:2.",
     )
     difficulty: int | None = flag(
         "-d",

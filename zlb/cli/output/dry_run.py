@@ -17,6 +17,7 @@ from zlb.core.config import CoordinatorConfig, Method, Scheme
 from zlb.core.errors import ZlbError
 from zlb.core.held_searches import is_held
 from zlb.core.limits import SECOND
+from zlb.kernels.candidates import PARAMETER
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.search.coordinator.chunk_size import ChunkSizer
 from zlb.search.key_space import find_left_out
@@ -226,7 +227,10 @@ def kernel_rows(request: SearchRequest) -> list[tuple[str, str]]:
         then = f" then {request.params['then']}" if "then" in request.params else ""
         how = f"{request.job.kernel}{times}{then}, encoding {request.encoding}{match}"
         return [("kernel", how), ("goal", _goal(request))]
-    rows = [("kernel", request.job.kernel), *(("param", line) for line in show_params(request.params))]
+    params = {name: value for name, value in request.params.items() if name != PARAMETER}
+    rows = [("kernel", request.job.kernel), *(("param", line) for line in show_params(params))]
+    if candidates := request.candidates:
+        rows.append(("among", humanize.text(candidates.title)))
     return [*rows, ("goal", _tries(request.tests_per_hit))] if request.tests_per_hit is not None else rows
 
 

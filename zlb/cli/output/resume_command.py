@@ -20,6 +20,8 @@ from zlb.core.work import StopRule
 from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.shell import is_portable, with_variables
 from zlb.kernels import OWN
+from zlb.kernels.candidates import PARAMETER, RangeTuples
+from zlb.search.candidate_params import recall_candidates
 from zlb.search.checkpoint_file import CheckpointError, SearchCheckpoint, make_automatic_folder
 
 
@@ -79,6 +81,11 @@ def describe_resumption(
         return "with this many hits, the search can only be continued if it has a --checkpoint"
     else:
         changes["range"] = spell_ranges(ctx.params["state_dir"], job.id, remaining)
+        if isinstance(
+            tuples := recall_candidates(job.kernel, job.params), RangeTuples
+        ):  # `--range` now has indices
+            given = [f"{one.name}={one.text}" for one in ctx.params["param"] if one.name != PARAMETER]
+            changes["param"] = [*given, f"{PARAMETER}={tuples.text}"]
         if is_new_job:
             changes["rest_of"] = job.id
         if job.rule is StopRule.COUNT:

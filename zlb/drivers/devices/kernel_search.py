@@ -55,7 +55,7 @@ class DeviceKernelSearch:
 
         with self._translating:
             search = self._search = self._search or GpuSearch(
-                kernel, kernel.read(self._params), info.target, self._ask
+                kernel.for_search(self._params), kernel.read(self._params), info.target, self._ask
             )
         try:
             if start == stop:

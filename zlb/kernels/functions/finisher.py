@@ -7,7 +7,7 @@ from typing import Any
 from zlb.kernels.functions.loop_choice import LoopChoice
 from zlb.kernels.functions.loops import Batch
 from zlb.kernels.functions.references import list_stored_keys
-from zlb.kernels.functions.user_function import DIGEST, NUMBERS, Digests, UserFunction, bind
+from zlb.kernels.functions.user_function import DIGEST, NUMBERS, Digests, UserFunction
 from zlb.kernels.interface import Hits
 
 
@@ -17,7 +17,7 @@ class BatchFinisher:
     def __init__(
         self, kernel: UserFunction, values: tuple[Any, ...], choice: LoopChoice, is_prompt: bool
     ) -> None:
-        self.compute = bind(kernel.function, values)
+        self.compute = kernel.bind(values)
         self._kernel = kernel
         self._choice = choice
         self._is_prompt = is_prompt

@@ -29,18 +29,18 @@ class PlainSearch(PlainFlagSearch):
         self.warnings = (
             f"a worker lacks {', '.join(missing)}, so plain Python computes {kernel.name} there, which is slower",
         )
-        self._kernel, self._values = kernel, values
+        self._kernel, self._compute = kernel, kernel.bind(values)
         self._named: set[int] = set()
 
     def search(self, start: int, stop: int, stop_flag: Any, hits_max: int) -> Found:
         kernel = self._kernel
         hits: list[Hit] = []
-        with Position(kernel.name, self._named) as position, python_turn:
+        with Position(kernel.name, self._named, kernel.name_candidate) as position, python_turn:
             for n in position.follow_python(range(start, stop)):
                 if stop_flag[0] or len(hits) == hits_max:
                     return Found(n, tuple(hits))
                 try:
-                    digest = kernel.pack(kernel.function(n, *self._values))
+                    digest = kernel.pack(self._compute(n))
                 except (Exception, SystemExit) as error:
                     kernel.note_place(error, n)
                     raise

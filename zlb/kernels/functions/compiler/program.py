@@ -10,8 +10,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
+from zlb.kernels.candidates import Candidates
 from zlb.kernels.functions.compiler import checksum, fields, floats, integers, operators
 from zlb.kernels.functions.compiler.calls import Bodies, Calls
+from zlb.kernels.functions.compiler.candidates import list_arguments
 from zlb.kernels.functions.compiler.code import Cause, PathEnded, Place
 from zlb.kernels.functions.compiler.constants import lift, load_variable
 from zlb.kernels.functions.compiler.flow import TEXT_ROOM, Findings, Flow
@@ -57,7 +59,14 @@ class Program(NamedTuple):
 class Translator:
     """Translates one kernel with given parameters, as often as its operations are widened."""
 
-    def __init__(self, function: Callable[..., object], values: Sequence[Any], place: Place) -> None:
+    def __init__(
+        self,
+        function: Callable[..., object],
+        values: Sequence[Any],
+        place: Place,
+        candidates: Candidates | None = None,
+    ) -> None:
+        self._candidates = candidates
         self._function, self._values = function, values
         self._bodies = Bodies()
         self.place = place
@@ -109,7 +118,7 @@ class Translator:
         flow = Flow(self.place, findings)
         name, can_finish = f"`{self._function.__name__}`", False
         with suppress(PathEnded):
-            arguments = [Value(findings.plan.integers, ("%n",))]
+            arguments = list_arguments(flow, self._candidates, Value(findings.plan.integers, ("%n",)))
             for at, value in enumerate(self._values):
                 is_variable = at in findings.plan.variables
                 arguments.append(load_variable(flow, value) if is_variable else lift(flow, value))

@@ -145,7 +145,8 @@ class GpuSearch:
         if batch.first_reason is None:
             stopped_at = self._finisher.take_hits(batch, hits, hits_max)
         else:
-            with Position(self._kernel.name, self._named) as position, python_turn:
+            position = Position(self._kernel.name, self._named, self._kernel.name_candidate)
+            with position, python_turn:
                 began_ns = perf_counter_ns()
                 left = position.follow_python(batch.integers)
                 stopped_at = self._finisher.finish(batch, left, memoryview(stop_flag), hits, hits_max)

@@ -118,6 +118,11 @@ class Encoding(Struct, frozen=True):
             return f"$HEX[{candidate.hex()}]"
         return text
 
+    def spell_number(self, n: int) -> str:
+        """Return a candidate for which `spell` has no text."""
+        candidate = self.encode(n)
+        return f"$HEX[{candidate.hex()}]" if self.digits == _ALL_BYTES else candidate.decode()
+
     def segments(self, start: int, stop: int) -> Iterator[tuple[int, int]]:
         """Split [start, stop) where the number of digits changes. Yield the first integer and the end of each part."""
         if self.width is not None and self.width_min is None:

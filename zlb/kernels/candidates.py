@@ -1,0 +1,124 @@
+"""Candidates other than one integer: the words of a mask, and the tuples of several ranges.
+
+Leases, checkpoints and hits know only an *index*. These classes turn it into the first arguments of a user's function,
+in the order of `itertools.product`. `functions/compiler/candidates.py` does the same in compiled code.
+
+A job describes its candidates in one parameter, so trackers store it and checkpoints compare it like any other. No
+function can declare a parameter of that name. A release that does not know it therefore refuses the search.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+
+from zlb.kernels.hashes.puzzles.encoding import read_encoding
+from zlb.kernels.hashes.puzzles.masks import MASK_MARK, spell_mask
+from zlb.kernels.interface import KernelError
+
+PARAMETER = "zlb.candidates.1"
+"""It ends in the version of its value, which is `str:MASK`, `bytes:MASK` or `ranges:START:STOP:STEP,…`."""
+WORD_KINDS: dict[str, type] = {"str": str, "bytes": bytes}
+RANGES = "ranges"
+INDICES_MAX = 2**63
+"""Compiled code has the index in a signed word."""
+BOUND_MAX = 2**64
+"""Of the magnitude of a range's start, stop and step."""
+_RANGE = re.compile(r"(-?[0-9]{1,20}):(-?[0-9]{1,20}):(-?[1-9][0-9]{0,19})")
+
+
+class MaskWords:
+    """The words of a mask, as `str` or `bytes`. They have the indices that they have in a hash search."""
+
+    arity = 1
+    unit = "word"
+
+    def __init__(self, mask: str, kind: type) -> None:
+        """`mask` is spelled as in a job. Raise `KernelError`."""
+        self.kind = kind
+        self.encoding = read_encoding(MASK_MARK + mask)
+        self.size = self.encoding.count_words()
+        self.text = f"{kind.__name__}:{mask}"
+        self.title = f"the words of {spell_mask(mask)}"
+        _require_size(self)
+        if kind is str and not self._is_text():
+            raise KernelError(
+                f"not all of {self.title} are UTF-8 with sets of ASCII characters: annotate the word as bytes"
+            )
+
+    def list_arguments(self, n: int) -> tuple[str | bytes]:
+        word = self.encoding.encode(n)
+        return (word.decode(),) if self.kind is str else (word,)
+
+    def spell(self, n: int) -> str:
+        return str(self.encoding.spell(n))
+
+    def _is_text(self) -> bool:
+        """If only ASCII characters vary, one word stands for all."""
+        try:
+            self.encoding.encode(0).decode()
+        except UnicodeDecodeError:
+            return False
+        return all(digits.isascii() for digits in self.encoding.places if len(digits) > 1)
+
+
+class RangeTuples:
+    """The tuples with one integer of each range. The last integer changes fastest."""
+
+    unit = "tuple"
+
+    def __init__(self, ranges: Sequence[range]) -> None:
+        """Raise `KernelError`."""
+        for axis in ranges:
+            if max(abs(axis.start), abs(axis.stop), abs(axis.step)) > BOUND_MAX:
+                raise KernelError(
+                    "the bounds and steps of ranges must be from -2**64 to 2**64: add an offset in the kernel"
+                )
+            if not axis:
+                raise KernelError(f"{axis} is empty, so there is nothing to search")
+        self.ranges = tuple(ranges)
+        self.lengths = [axis.index(axis[-1]) + 1 for axis in ranges]  # `len` ends below 2**63
+        self.arity = len(ranges)
+        self.size = math.prod(self.lengths)
+        self.text = f"{RANGES}:" + ",".join(f"{axis.start}:{axis.stop}:{axis.step}" for axis in ranges)
+        self.title = "the tuples of " + " x ".join(map(str, ranges))
+        _require_size(self)
+        weights = [math.prod(self.lengths[at + 1 :]) for at in range(self.arity)]
+        self._places = list(zip(self.ranges, weights, self.lengths, strict=True))
+
+    def list_arguments(self, n: int) -> tuple[int, ...]:
+        return tuple([axis[n // weight % length] for axis, weight, length in self._places])
+
+    def spell(self, n: int) -> str:
+        return str(self.list_arguments(n))
+
+
+type Candidates = MaskWords | RangeTuples
+
+
+def read_candidates(params: Mapping[str, object]) -> Candidates | None:
+    """Return None if the candidates are plain integers. Raise `KernelError` for an invalid description."""
+    if PARAMETER not in params:
+        return None
+    text = params[PARAMETER]
+    if not isinstance(text, str):
+        raise KernelError(f"{PARAMETER} must be text")
+    return _read_text(text)
+
+
+@lru_cache(16)
+def _read_text(text: str) -> Candidates:
+    kind, _, rest = text.partition(":")
+    if kind in WORD_KINDS:
+        return MaskWords(rest, WORD_KINDS[kind])
+    matches = [_RANGE.fullmatch(part) for part in rest.split(",")]
+    if kind != RANGES or not all(matches):
+        raise KernelError(f"{PARAMETER} describes neither a mask nor ranges")
+    return RangeTuples([range(*map(int, found.groups())) for found in matches if found])
+
+
+def _require_size(candidates: Candidates) -> None:
+    if candidates.size > INDICES_MAX:
+        raise KernelError(f"{candidates.title} are more than 2**63, the most that a kernel can search")
