@@ -41,6 +41,7 @@ PARTS = {
     "balance": ("--tasks", "100", "--seconds", "0.01", "--peers", "4", "--simulated", "10"),
     "serving": ("--requests", "100"),
     "named_tasks": NO_TIME,
+    "candidates": ("cubes", "--seconds", "0.001"),
     "checking": ("--seconds", "0.01"),
     "bulk": ("--only", "loopback"),
     "distant_peer": ("--rtt-ms", "10"),

@@ -31,19 +31,23 @@ def add_mask(kernel: Kernel, given: Mapping[str, object]) -> dict[str, object]:
         logging.getLogger(__name__).warning(
             "warning: each character of the mask %s is searched as it is; %s", mask, hint
         )
-    return params | {PARAMETER: words.text}
+    return _add(params, words)
 
 
 def add_ranges(kernel: Kernel, params: Mapping[str, object], ranges: Sequence[object]) -> dict[str, object]:
     """Give each range to one of the kernel's first parameters. Raise `KernelError`."""
     if not isinstance(kernel, FunctionKernel):
         raise KernelError(f"only a function with @zlb.kernel takes a list of ranges, not {kernel.name}")
-    if PARAMETER in params:
-        raise KernelError("a mask and a list of ranges cannot be combined")
     axes = [axis for axis in ranges if isinstance(axis, range)]
     if not axes or len(axes) < len(ranges):
         raise KernelError(f"numbers must be a range or a list of ranges, not {ranges!r:.40}")
-    return {**params, PARAMETER: RangeTuples(axes).text}
+    return _add(params, RangeTuples(axes))
+
+
+def _add(params: Mapping[str, object], candidates: Candidates) -> dict[str, object]:
+    if PARAMETER in params:
+        raise KernelError("a search has either one mask or one list of ranges")
+    return {**params, PARAMETER: candidates.text}
 
 
 def recall_candidates(kernel: str, packed: bytes) -> Candidates | None:

@@ -34,7 +34,7 @@ class DetachedSearcher:
         """Those of other scenarios on the same grid. An attached search is listed as its program's."""
 
     def try_search(self, search: DetachedSearch) -> Verdict:
-        remarks = ["detached searches", "attached" if search.is_attached else search.fault]
+        remarks = ["detached searches", search.candidates, "attached" if search.is_attached else search.fault]
         try:
             self._prepare(search)
             if search.is_attached:

@@ -7,6 +7,7 @@ from functools import cached_property, partial
 from pathlib import Path
 
 from tests.modes.choices import choice, draw_valid, flag, list_changes, list_resets
+from tests.modes.kernels.candidates import KINDS
 from tests.modes.kernels.whole_searches import WHOLE, Expected, WholeSearch, prepend
 
 DETACHED = "detached"
@@ -44,6 +45,7 @@ class DetachedSearch:
     keeps_failures: bool = flag(0.3)
     is_attached: bool = flag(0.7)
     """Whether the laptop coordinates it instead, on the same peers."""
+    candidates: str = choice("", *KINDS, rate=0.4)
     servers = (DETACHED, False)
 
     @property
@@ -78,7 +80,11 @@ class DetachedSearch:
 
     @cached_property
     def expected(self) -> Expected:
-        spans, hits, failing = self._attached.expected
+        return self._of_integers.choose_by(self.seed, self.candidates)
+
+    @cached_property
+    def _of_integers(self) -> Expected:
+        spans, hits, failing, _ = self._attached.expected
         if failing and not self.keeps_failures:  # it raises at every integer
             spans, hits, failing = [], {}, set()
         slow_hits = {n: f"{1:016x}" for n in range(*SLOW_SPAN) if n % 5 == 2}
@@ -91,12 +97,14 @@ class DetachedSearch:
     def make_source(self, orders: Path, unseen: Path) -> str:
         """A machine lies while it sees the file `orders`, unless it also sees `unseen`, as only sandboxes do not."""
         lines = SLOW_LINES.format(orders=str(orders), unseen=str(unseen), lie=LIES.get(self.lie))
-        return prepend(self._attached.kernel.source, lines)
+        source = prepend(self._attached.kernel.source, lines)
+        candidates = self.expected.candidates
+        return candidates.adapt(source, self._of_integers.numbers) if candidates else source
 
     def make_command(self) -> list[str]:
         words = ["zlb", "submit", "--algo=puzzle.py", f"--{self.until}", "--volunteers"]
         words.append("--json" if self.is_attached else "--detach")
-        words += [f"--range={start}:{stop}" for start, stop in self.expected.spans]
+        words += self.expected.options
         params = self._attached.kernel.params
         words += [f"--param={name}=json:{json.dumps(value)}" for name, value in params.items()]
         return [*words, "--verify=quorum:2"] if self.is_verified else words

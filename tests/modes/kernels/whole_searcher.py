@@ -45,7 +45,7 @@ class WholeSearcher:
             differences += [*_judge(search, ended), *self._search_unasked(search)]
         except Stuck as error:
             differences = [Difference("progress", "an end", str(error), said=str(error))]
-        remark = ", ".join(filter(None, (f"whole searches: {search.place}", search.fault)))
+        remark = ", ".join(filter(None, (f"whole searches: {search.place}", search.candidates, search.fault)))
         verdict = Verdict(differences, script=lab.make_script(), remark=remark)
         lab.end(is_tidy=not differences and search.fault != "old peer")
         if differences:
@@ -179,6 +179,8 @@ def judge_hits(expected: Expected, until: str, is_command: bool, ended: Process)
     if expected.failing:
         code = FAILED
         named = {int(n) for n in re.findall(r"with n = (\d+)", said)}
+        if candidates := expected.candidates:
+            named = {n for n in expected.numbers if f"with {candidates.name(n)})" in said}
         if not named <= expected.failing or not (named or "returned" in said):
             yield Difference("the failing integer", sorted(expected.failing), sorted(named), said=said)
     elif until != "all" and not true_hits and is_command:
@@ -193,6 +195,10 @@ def judge_hits(expected: Expected, until: str, is_command: bool, ended: Process)
         are_right = hits == (true_hits[:1] if until == "lowest" else true_hits)
     if not are_right:
         yield Difference("hits", true_hits, hits, said=said)
+    elif candidates := expected.candidates:
+        texts = {int(event["n"]): event.get("text") for event in events if event["event"] == "hit"}
+        if texts != (true_texts := {n: candidates.spell(n) for n in texts}):
+            yield Difference("the candidates of the hits", true_texts, texts, said=said)
 
 
 def _judge(search: WholeSearch, ended: Process) -> Iterator[Difference]:

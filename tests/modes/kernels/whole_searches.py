@@ -12,6 +12,7 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from tests.modes.choices import choice, draw_valid, flag, list_changes, list_resets
+from tests.modes.kernels.candidates import KINDS, DrawnCandidates, draw_candidates
 from tests.modes.kernels.programs import DrawnKernel, draw_kernel
 from tests.modes.kernels.texts import TEXT_PARAMETERS
 from zlb.kernels.state.carried_state import find_carried_state
@@ -62,7 +63,7 @@ FAULTY_LINES = {
 PROGRAM = """
 import json, sys, zlb
 
-spans, params, until, verify, has_checkpoint, options, endless, timeout = json.loads(sys.argv[1])
+spans, params, until, verify, has_checkpoint, options, endless, timeout, axes = json.loads(sys.argv[1])
 with zlb.Grid(**options) as grid:
     if endless:
         job = grid.search(puzzle, range(*endless), until="all", verify=verify, timeout=timeout, **params)
@@ -72,14 +73,15 @@ with zlb.Grid(**options) as grid:
             job.cancel()
     for start, stop in spans:
         checkpoint = f"{start}.checkpoint" if has_checkpoint else None
-        job = grid.search(puzzle, range(start, stop), until=until, verify=verify, checkpoint=checkpoint, **params)
+        numbers = [range(*axis) for axis in axes] or range(start, stop)
+        job = grid.search(puzzle, numbers, until=until, verify=verify, checkpoint=checkpoint, **params)
         try:
             hits = job.result()
         except zlb.JobFailed as error:
             print(error, file=sys.stderr)
             sys.exit(6)
         for hit in hits:
-            print(json.dumps({"event": "hit", "n": str(hit.n), "digest": hit.digest.hex()}))
+            print(json.dumps({"event": "hit", "n": str(hit.n), "digest": hit.digest.hex(), "text": hit.word}))
         if hits and until != "all":
             break
 """
@@ -92,6 +94,29 @@ class Expected(NamedTuple):
     hits: dict[int, str]
     """The digest of each, in hex."""
     failing: set[int]
+    candidates: DrawnCandidates | None = None
+    """What the integers stand for, if they are indices."""
+
+    @property
+    def numbers(self) -> list[int]:
+        return [n for span in self.spans for n in range(*span)]
+
+    @property
+    def options(self) -> list[str]:
+        if self.candidates:
+            return self.candidates.options
+        return [f"--range={start}:{stop}" for start, stop in self.spans]
+
+    def choose_by(self, seed: int, kind: str) -> Expected:
+        """Return what the kernel finds after `adapt`, among candidates of that kind. Without a kind, nothing changes."""
+        if not kind:
+            return self
+        numbers = self.numbers
+        candidates = draw_candidates(seed, kind, len(numbers))
+        chosen = [numbers[mixed % len(numbers)] for mixed in candidates.mixed]
+        hits = {index: self.hits[n] for index, n in enumerate(chosen) if n in self.hits}
+        failing = {index for index, n in enumerate(chosen) if n in self.failing}
+        return Expected([(0, len(chosen))], hits, failing, candidates)
 
 
 @dataclass(frozen=True)
@@ -112,6 +137,7 @@ class WholeSearch:
     """Whether `LONG_SPAN` comes first. A short search with text would end before it is compiled."""
     is_slow: bool = flag(0.8)
     """Whether `SLOW_SPAN` is searched too. Its slow integer must be computed only once."""
+    candidates: str = choice("", *KINDS, rate=0.4)
 
     @property
     def servers(self) -> tuple:
@@ -143,6 +169,8 @@ class WholeSearch:
         if self.is_verified and self.place not in ("peers", "volunteers"):
             return False
         if self.is_slow and (self.place, self.until, self.fault, self.verify) != ("peers", "all", "", None):
+            return False
+        if self.candidates and (self.is_long or self.is_slow or self.is_endless):
             return False
         if self.keeps_failures and self.fault:
             return False
@@ -184,13 +212,17 @@ class WholeSearch:
 
     @cached_property
     def expected(self) -> Expected:
+        return self._of_integers.choose_by(self.seed, self.candidates)
+
+    @cached_property
+    def _of_integers(self) -> Expected:
         digests = _call_plainly(self.kernel, [n for span in self.kernel.spans for n in range(*span)])
         searched = sorted(n for n, digest in digests.items() if self.keeps_failures or digest is not None)
         runs = [list(run) for _, run in groupby(enumerate(searched), lambda pair: pair[1] - pair[0])]
         longest = sorted(runs, key=len)[-SPANS_MAX:]
         spans = sorted((run[0][1], run[-1][1] + 1) for run in longest)
         if not spans:  # it raises at every integer
-            return replace(self, keeps_failures=True).expected
+            return replace(self, keeps_failures=True)._of_integers
         numbers = [n for span in spans for n in range(*span)]
         hits = {n: digests[n] for n in numbers if digests[n]}
         if self.is_long:
@@ -204,7 +236,11 @@ class WholeSearch:
     def files(self) -> dict[str, str]:
         source = prepend(self.kernel.source, FAULTY_LINES.get(self.fault, "") + SLOW_LINES * self.is_slow)
         if self.client == "command":  # whose stdout must remain JSON
-            source = prepend(source, f"    if n == {self.expected.spans[0][0]}:\n        print('begun')\n")
+            source = prepend(
+                source, f"    if n == {self._of_integers.spans[0][0]}:\n        print('begun')\n"
+            )
+        if candidates := self.expected.candidates:
+            source = candidates.adapt(source, self._of_integers.numbers)
         if self.client == "script":
             return {"main.py": source + PROGRAM}
         return {"puzzle.py": source, "main.py": f"from puzzle import puzzle\n{PROGRAM}"}
@@ -215,11 +251,14 @@ class WholeSearch:
         timeout = ENDLESS_TIMEOUT_S if is_endless and self.fault == "endless" else None
         if self.client != "command":
             options = {"engine": engine} if engine else {"volunteers": self.place == "volunteers"}
-            given = self.expected.spans, self.kernel.params, self.until, self.verify, has_checkpoint, options
-            return ["python", "main.py", json.dumps([*given, is_endless and ENDLESS_SPAN, timeout])]
-        spans = [ENDLESS_SPAN] if is_endless else self.expected.spans
+            params, axes = self.kernel.params, []
+            if candidates := self.expected.candidates:
+                axes = [(axis.start, axis.stop, axis.step) for axis in candidates.ranges]
+                params = params if axes else params | {"mask": candidates.mask}
+            given = self.expected.spans, params, self.until, self.verify, has_checkpoint, options
+            return ["python", "main.py", json.dumps([*given, is_endless and ENDLESS_SPAN, timeout, axes])]
         words = ["zlb", "submit", "--algo=puzzle.py", f"--{self.until}", "--json"]
-        words += [f"--range={start}:{stop}" for start, stop in spans]
+        words += ["--range={}:{}".format(*ENDLESS_SPAN)] if is_endless else self.expected.options
         words += [f"--param={name}=json:{json.dumps(value)}" for name, value in self.kernel.params.items()]
         if engine:
             words.append(f"--engine={engine}")
