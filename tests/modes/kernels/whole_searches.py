@@ -108,7 +108,7 @@ class Expected(NamedTuple):
         return [f"--range={start}:{stop}" for start, stop in self.spans]
 
     def choose_by(self, seed: int, kind: str) -> Expected:
-        """Return what the kernel finds after `adapt`, among candidates of that kind. Without a kind, nothing changes."""
+        """Return what the kernel finds after `adapt`, among candidates of that kind, if there is one."""
         if not kind:
             return self
         numbers = self.numbers
