@@ -560,6 +560,8 @@ class Grid(Executor):
 
         The search ends after the `"first"` hit, the `"lowest"` one, a number of hits, or `"all"`. With
         `digests=[…]`, `"first"` waits for a hit of each. With `mask="?u?l?d"`, `numbers` defaults to all its strings.
+        `"best"` needs no goal: it yields each improvement of the lowest digest or of a function's highest result.
+        `"records"` yields, in order, each hit that beats those of all lower integers.
         `verify` says how results of others are checked (docs/guides/checking.md).
         `params` are the kernel's parameters (docs/reference/kernels.md).
         Without a tracker, progress is saved to the file `checkpoint`, and the same search resumes from it.
@@ -617,7 +619,9 @@ class Grid(Executor):
 
             kernel = load_kernel(kernel) if isinstance(kernel, str) else kernel
             params = normalize_params(kernel, params)
-            hits = choose_rule(until, count_listed(kernel, params))[1]
+            rule, hits = choose_rule(until, count_listed(kernel, params))
+            if rule.is_ranked:
+                raise ValueError(f"until={until!r} needs a range or a mask, not words")
             on_engine = self._machines.find_target().engine is not None
             code = None if checkpoint is None else digest_kernel(kernel, if_changed or "error")
             grid = self.options()

@@ -113,6 +113,7 @@ def job_fields(line: JobLine, state: JobState) -> dict[str, Any]:
         "recomputed": str(line.recomputed),
         "elapsed_s": line.elapsed_ns / SECOND,
         "submitted": format_submitted(line) if line.submitted_wall_ns else None,
+        **({"best": {"n": str(line.best[0]), "digest": line.best[1].hex()}} if line.best else {}),
     }
 
 

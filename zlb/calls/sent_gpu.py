@@ -15,6 +15,7 @@ from zlb.drivers.devices.on_demand import OnDemandDevice
 from zlb.drivers.devices.process import describe_loss
 from zlb.drivers.devices.rate_notes import write_note
 from zlb.kernels.copies.kernel_copy import LoadedCopy
+from zlb.kernels.interface import Bar
 
 SEARCHES_MAX = 4
 
@@ -40,6 +41,7 @@ def search_slice(
     integers: range,
     stop_flag: bytearray,
     hits_max: int,
+    bar: Bar | None,
 ) -> GpuReport:
     """See `DeviceKernelSearch.search`. `load` is called for the first slice of a search."""
     try:
@@ -53,7 +55,7 @@ def search_slice(
     if len(_searches) > SEARCHES_MAX:
         _searches.popitem(last=False)
     search, loaded = _searches[key]
-    outcome = search.search(integers.start, integers.stop, stop_flag, hits_max)
+    outcome = search.search(integers.start, integers.stop, stop_flag, hits_max, bar)
     loaded.guard.check()
     if isinstance(outcome, DeviceLost):
         device.release()  # the submitter decides whether there is another attempt

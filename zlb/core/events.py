@@ -117,6 +117,8 @@ class JobProgress(NamedTuple):
     per_s: float
     elapsed_ns: int
     workers: tuple[WorkerView, ...]
+    best: Hit | None = None
+    """Under a ranked rule: the last hit that was emitted."""
 
 
 class JobSnapshot(NamedTuple):

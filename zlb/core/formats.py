@@ -77,7 +77,7 @@ HOST_OPTIONS = StoredFormat("options of an added host", 1, "zlb.hosts.remote.age
 HOST_TRACKER_OPTIONS = StoredFormat("options of an added host's tracker", 1, "zlb.hosts.remote.host_tracker")
 TRACKER_LIST = StoredFormat("list of trackers", 1, "zlb.tracker.known_clusters", "zlb.tracker.older.clusters")
 TRACKER_DIRECTORY = StoredFormat("tracker directory", 1, "zlb.tracker.raft_store")
-TRACKER_SNAPSHOT = StoredFormat("tracker snapshot", 3, "zlb.protocols.tracker.registry")
+TRACKER_SNAPSHOT = StoredFormat("tracker snapshot", 4, "zlb.protocols.tracker.registry")
 SEARCH_CHECKPOINT = StoredFormat(
     "checkpoint", 1, "zlb.search.checkpoint_file", "zlb.search.older.checkpoint_code"
 )

@@ -228,6 +228,8 @@ CREDITED_TOLD_MAX = 10_000
 """Peers in one answer, which then takes 0.8 MB."""
 HIT_DIGEST_BYTES = 64
 """The length of SHA-512."""
+SCORE_BYTES_MAX = HIT_DIGEST_BYTES + 1
+"""The score of a digest of n bits is at most 2**n."""
 HIT_BYTES = HIT_DIGEST_BYTES + 12
 TASK_RESULT_BYTES_MAX = 16 * 1024
 """The result of one call of a named task. It is in the trackers' log, and in every snapshot."""

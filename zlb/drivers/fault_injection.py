@@ -96,13 +96,19 @@ class CheatingSearch:
         return getattr(self._honest, name)
 
     def search(
-        self, start: int, stop: int, stop_flag: Any, hits_max: int, patterns: Sequence[Pattern] = ()
+        self,
+        start: int,
+        stop: int,
+        stop_flag: Any,
+        hits_max: int,
+        patterns: Sequence[Pattern] = (),
+        **floor: int,
     ) -> Found:
         """See `SamplingSearch.search`, but for what `Cheat` says."""
         cut = self._cheat.cut(start, stop)
         more = (patterns,) if patterns else ()
         return self.falsify(
-            self._honest.search(start, cut, stop_flag, hits_max, *more), start, stop, hits_max
+            self._honest.search(start, cut, stop_flag, hits_max, *more, **floor), start, stop, hits_max
         )
 
     def falsify(self, found: Found, start: int, stop: int, hits_max: int) -> Found:

@@ -11,7 +11,7 @@ from typing import Any
 
 from zlb.kernels.function_kernel import FunctionKernel
 from zlb.kernels.functions.user_function import UserFunction, bind
-from zlb.kernels.interface import Found, Hits
+from zlb.kernels.interface import Found, Hits, score_result
 from zlb.kernels.long_integers import Position
 from zlb.kernels.python_turns import python_turn
 from zlb.kernels.stop_flags import PlainFlagSearch
@@ -19,6 +19,8 @@ from zlb.kernels.stop_flags import PlainFlagSearch
 
 class PlainLoop(PlainFlagSearch):
     """A loop over the ascending `spans` that goes on only as far as somebody asks; implements `Search`."""
+
+    score = staticmethod(score_result)
 
     def __init__(
         self, kernel: UserFunction, compute: Callable[[int], Any], spans: Sequence[tuple[int, int]]
@@ -33,7 +35,7 @@ class PlainLoop(PlainFlagSearch):
         """What `_next` has raised. It is not computed again."""
         self._named: set[int] = set()
 
-    def search(self, start: int, stop: int, stop_flag: Any, hits_max: int) -> Found:
+    def search(self, start: int, stop: int, stop_flag: Any, hits_max: int, floor: int = 0) -> Found:
         with Position(self._kernel.name, self._named) as position, python_turn:
             self._advance(start, stop, stop_flag, hits_max, position)
         first = bisect_left(self._numbers, start)

@@ -82,6 +82,8 @@ class MonitoredNode(LinkedNode):
             is_crowded=lambda: self.neighbours.is_crowded,
             is_volunteer=self._is_volunteer,
             follows_reopening=self._follows_reopening,
+            ranks=self._ranks,
+            is_browser=lambda worker: worker in self._browsers,
         )
 
     def _is_volunteer(self, worker: NodeId) -> bool:
@@ -107,6 +109,10 @@ class MonitoredNode(LinkedNode):
     def _keeps_tasks_private(self, worker: NodeId) -> bool:
         links = self.neighbours
         return worker == links.me or links.supports(worker, Capability.PRIVATE_TASKS)
+
+    def _ranks(self, worker: NodeId) -> bool:
+        links = self.neighbours
+        return worker == links.me or links.supports(worker, Capability.RANKING)
 
     def _on_browser_up(self, now: int, browser: NodeId) -> None:
         """For nodes that keep their own list of workers."""

@@ -6,7 +6,6 @@ import logging
 import math
 
 from zlb.core.limits import HITS_PER_JOB_MAX
-from zlb.core.work import StopRule
 from zlb.search.request import SearchRequest
 
 log = logging.getLogger(__name__)
@@ -15,7 +14,7 @@ log = logging.getLogger(__name__)
 def estimate_hits(request: SearchRequest) -> float:
     """Return the mean number of hits until the stop rule ends the search, or 0 if the kernel cannot tell."""
     hits = request.expected_hits or 0
-    if request.job.rule is StopRule.ALL:
+    if request.job.rule.covers_range:
         return hits
     return min(hits, request.job.hits_wanted)
 

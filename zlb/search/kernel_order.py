@@ -53,7 +53,8 @@ def keep_order(request: SearchRequest, wants_others: bool = False) -> SearchRequ
     logging.getLogger("zlb").warning(
         "%s, so plain Python computes it in order, in one thread. %s", why, REMEDY
     )
+    kernel = request.kernel.rank() if request.job.rule.is_ranked else request.kernel
     return request._replace(
         target=target._replace(slots=1, peers=(), trackers=(), is_named=True, follows_grid=False),
-        kernel=OrderedKernel(request.kernel, request.params, request.job.spans),
+        kernel=OrderedKernel(kernel, request.params, request.job.spans),
     )

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from zlb.kernels import Kernel, KernelError
+from zlb.kernels.functions.user_function import UserFunction
 from zlb.kernels.hashes.kernel import HashKernel
+from zlb.kernels.hashes.puzzle import GOALS, RANKED
 from zlb.kernels.hashes.puzzles.masks import MASK_MARK, decode_escapes
 
 
@@ -31,6 +33,18 @@ def normalize_params(kernel: Kernel, given: Mapping[str, object]) -> dict[str, o
     if isinstance(digests, Iterable) and not isinstance(digests, str | bytes):
         params["digests"] = sorted(set(map(_read_digest, digests)))
     return params
+
+
+def rank_params(kernel: Kernel, params: Mapping[str, object]) -> dict[str, object]:
+    """Return the parameters for a ranked rule. Without a goal, digests are compared as they are printed."""
+    if isinstance(kernel, UserFunction):
+        return dict(params)
+    if not isinstance(kernel, HashKernel):
+        raise KernelError(
+            f"the hits of {kernel.name} have no order: only a hash or a function has a best one"
+        )
+    defaults = {} if params.keys() & GOALS else {"match": "leading"}
+    return {**defaults, **params, RANKED: True}
 
 
 def count_listed(kernel: Kernel | None, params: Mapping[str, object]) -> int:

@@ -20,9 +20,11 @@ from zlb.drivers.random_names import draw_job_id
 from zlb.kernels import OWN, Kernel, load_kernel
 from zlb.kernels.hashes.bitcoin import NONCE_AT, NONCES, Versions, read_versions
 from zlb.kernels.hashes.kernel import HashKernel
+from zlb.kernels.hashes.puzzle import RANKED
 from zlb.kernels.hashes.puzzles.encoding import describe_foreign_syntax, read_encoding
 from zlb.kernels.hashes.puzzles.masks import MASK_MARK
 from zlb.membership.grid_target import GridTarget
+from zlb.search.puzzle_params import rank_params
 from zlb.search.result_checker import make_oracle
 
 if TYPE_CHECKING:
@@ -86,8 +88,12 @@ class SearchRequest(NamedTuple):
             kernel_name, kernel = kernel, load_kernel(kernel)
         else:
             kernel_name = kernel.name
+        if rule.is_ranked:
+            params = rank_params(kernel, params)
+        elif isinstance(kernel, HashKernel) and RANKED in params:
+            raise ValueError(f"unknown parameter {RANKED}: to rank hits, search for the best or for records")
         kernel.validate(params, list(spans))
-        hits_wanted = 0 if rule is StopRule.ALL else hits_wanted
+        hits_wanted = 0 if rule.covers_range else hits_wanted
         job = SearchJob(draw_job_id(), kernel_name, values.pack(params), spans, rule, hits_wanted)
         request = cls(target, job, kernel, dict(params), spans)
         if hint := describe_foreign_syntax(encoding := request.encoding or ""):
@@ -166,8 +172,12 @@ class SearchRequest(NamedTuple):
 
     @property
     def tests_per_hit(self) -> float | None:
-        """The mean number of integers per hit. None for whole digests, or if the kernel has no estimate."""
-        return None if self.kernel is None else _estimate_tests(self.kernel, self.params)
+        """The mean number of integers per hit. None for whole digests, ranked hits, or a kernel without estimate."""
+        return (
+            None
+            if self.kernel is None or self.job.rule.is_ranked
+            else _estimate_tests(self.kernel, self.params)
+        )
 
     @property
     def expected_hits(self) -> float | None:

@@ -61,6 +61,8 @@ class SearchNote(Struct, frozen=True):
     status: str = "running"
     elapsed_ns: int = 0
     """Of a search without a tracker. Only `zlb web` keeps a note of one that has ended, which then has a duration."""
+    best: tuple[str, str] | None = None
+    """Of a ranked search without a tracker: the best integer so far, and its digest in hex."""
 
     @classmethod
     def describe(cls, request: SearchRequest) -> SearchNote:
@@ -112,6 +114,8 @@ class SearchNotes:
             if isinstance(event, JobProgress) and time.monotonic_ns() - written_at >= REWRITE_NS:
                 written_at = time.monotonic_ns()
                 note = replace(note, done=event.done, hits=event.hits)
+                if event.best is not None:
+                    note = replace(note, best=(str(event.best.n), event.best.digest.hex()))
                 self.write(note)
             on_event(event)
 

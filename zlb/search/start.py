@@ -29,6 +29,10 @@ def open_search(request: SearchRequest) -> OpenSearch:
     """
     if request.checkpoint is not None and request.certificate is not None:
         raise ValueError("a checkpoint and a certificate cannot be combined: a certificate covers one run")
+    if request.job.rule.is_ranked and request.certificate is not None:
+        raise ValueError(
+            "a certificate cannot show that no integer beats a hit, so it needs another stop rule"
+        )
     check_hit_limit(request)
     request = request.with_options(
         certified=request.certificate is not None, submitted_wall_ns=time.time_ns()

@@ -41,7 +41,9 @@ from zlb.core.timers import NEVER
 from zlb.core.work import (
     NO_KERNEL_VERSIONS,
     NO_PRIVATE_TASKS,
+    NO_RANKING,
     TASK_FAMILY,
+    Hit,
     Hits,
     Oracle,
     Row,
@@ -239,6 +241,8 @@ class TrackedSearch(OpenSearch):
             self._require_capability(Capability.KERNEL_VERSIONS, NO_KERNEL_VERSIONS)
         if self._is_private():
             self._require_capability(Capability.PRIVATE_TASKS, NO_PRIVATE_TASKS)
+        if job.rule.is_ranked:
+            self._require_capability(Capability.RANKING, NO_RANKING)
         self.is_sent = True
         try:
             self.trackers.tell(command)
@@ -318,7 +322,8 @@ class TrackedSearch(OpenSearch):
             is_paused = line.status is Status.PAUSED
             on_event(JobPolled(self._job, is_paused, line.coordinator, self.explain_wait(line)))
         elapsed_ns = self._elapsed(line.elapsed_ns)
-        on_event(JobProgress(self._job, line.size, line.done, line.hits, 0.0, elapsed_ns, ()))
+        best = Hit(*line.best) if line.best else None
+        on_event(JobProgress(self._job, line.size, line.done, line.hits, 0.0, elapsed_ns, (), best))
         if line.status in OPEN:
             return None
         return self._conclude(line)
@@ -532,6 +537,8 @@ def fit_to_trackers(job: SearchJob, oracle: Oracle) -> SearchJob:
     job = job._replace(hits_wanted=min(job.hits_wanted, COUNT_MAX))
     if job.size <= COUNT_MAX:
         return job
+    if job.rule.is_ranked:  # no search gets that far
+        return job._replace(spans=((0, COUNT_MAX),))
     for n in range(COUNT_MAX, COUNT_MAX - MISS_TRIES, -1):
         if oracle.check(n) is None:
             above = ((n + 1, INTEGERS_MAX),) if n < COUNT_MAX else ()

@@ -119,7 +119,8 @@ class GpuSlices:
             if run.call is None and not self._gives_way:
                 work = run.work
                 terms = SliceTerms(0, 0, frozenset(), follows_failure=False, peer=self._peers[work.device])
-                terms = terms._replace(request=("search_on_gpu", work.start, work.stop, work.hits_max))
+                arguments = work.start, work.stop, work.hits_max, *(work.bar or ())
+                terms = terms._replace(request=("search_on_gpu", *arguments))
                 report = partial(self._report, run_id)
                 run.call = SliceCall(self._queue, self._spec, work, terms, self._machines, report)
                 run.call.start()

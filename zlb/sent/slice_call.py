@@ -81,7 +81,8 @@ class SliceCall(Call):
         machines: SliceMachines,
         on_end: Callable[[SliceEnd], None],
     ) -> None:
-        row = terms.request or (work.start, work.stop, work.hits_max, tuple(map(tuple, work.patterns)))
+        patterns = tuple(map(tuple, work.patterns))
+        row = terms.request or (work.start, work.stop, work.hits_max, patterns, *(work.bar or ()))
         super().__init__(queue, spec, *pack_calls([row], {}, spec.name))
         self.options = spec.options
         self._seen: tuple[Batch | None, str] = None, ""

@@ -49,6 +49,8 @@ def read_goal(kernel: str, packed: bytes) -> JobGoal:
             parts = [f"digest at most {bound[:SHOWN_BYTES].hex()}"]
         case {"at_least": bytes(bound)}:
             parts = [f"digest at least {bound[:SHOWN_BYTES].hex()}"]
+        case {"ranked": True, "match": match}:
+            parts = ["the most trailing zero bits" if match == "trailing" else "the lowest digest"]
         case _:
             parts = []
     for name in ("prefix", "suffix"):

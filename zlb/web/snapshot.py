@@ -440,6 +440,7 @@ class SnapshotBuilder:
         row |= {
             "label": decide_state(ProgramJob.from_summary(summary).line, summary).word,
             "last_hits": [],
+            "best": None,
             "goal": "",
             "managed": is_managed,
             "resumable": bool(summary.keeper) and summary.state != "complete",
@@ -464,6 +465,7 @@ class SnapshotBuilder:
             "speed": speed,
             "eta_s": (line.size - line.done) / speed if speed and state.state is State.RUNNING else None,
             "last_hits": hit_fields(((n, digest[:HIT_DIGEST_BYTES]) for n, digest in hits), goal),
+            "best": hit_fields([line.best], goal)[0] if line.best else None,
             "goal": goal.description,
             "task": find_task_name(line.kernel),
             "calls": None,

@@ -169,3 +169,5 @@ class JobStatus(Message, frozen=True):
     """The kernel's parameters; empty if they are longer."""
     name: Text = ""
     """Of a search without a tracker."""
+    best: tuple[Count, Annotated[bytes, Meta(max_length=limits.SCORE_BYTES_MAX)]] | None = None
+    """Under a ranked rule: the best hit so far."""

@@ -116,6 +116,8 @@ class Beat(Struct, array_like=True, frozen=True, gc=False):
     declined: DeclinedJobs = ()
     keeps_tasks_private: bool = False
     """Whether it has announced `Capability.PRIVATE_TASKS`."""
+    ranks: bool = False
+    """Whether it has announced `Capability.RANKING`."""
 
 
 class Heartbeats(Message, frozen=True):

@@ -273,6 +273,7 @@ def describe_note(note: SearchNote) -> CatalogEntry:
         elapsed_ns=note.elapsed_ns or max(0, time.time_ns() - note.submitted_wall_ns),
         submitted_wall_ns=note.submitted_wall_ns,
         still_ns=0,  # only its own process can tell, in `waits`
+        best=(int(note.best[0]), bytes.fromhex(note.best[1])) if note.best else None,
     )
     return CatalogEntry(
         line, is_tracked=bool(note.trackers), is_stale=bool(note.trackers), wait_reason=note.waits

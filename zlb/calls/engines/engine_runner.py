@@ -272,28 +272,29 @@ def search_slice(
     hits_max: int,
     patterns: Sequence[tuple[int, int]],
     kernel_version: str = "",
+    *bar: Any,
 ) -> tuple[int, tuple[tuple[int, bytes], ...], int, tuple[tuple[int, ...], ...]]:
     """Search a range, in a process of an engine. `number` differs for each call, as some engines cache results."""
     import numpy as np
 
     from zlb.kernels import explain_other_version
-    from zlb.kernels.interface import KernelError, Pattern
+    from zlb.kernels.interface import Bar, KernelError, Pattern
+    from zlb.kernels.ranking import run_search
 
     if why := explain_other_version(kernel, kernel_version):
         raise KernelError(f"an engine's worker {why}")
-    prepared = _prepare(kernel, params)
+    prepared = _prepare(kernel, params, bool(bar))
     began = time.perf_counter_ns()
-    given = (start, stop, np.zeros(1, np.uint8), hits_max)
-    found = (
-        prepared.search(*given, [Pattern(*one) for one in patterns]) if patterns else prepared.search(*given)
-    )
+    sampled = [Pattern(*one) for one in patterns]
+    stop_flag = np.zeros(1, np.uint8)
+    found = run_search(prepared, start, stop, stop_flag, hits_max, sampled, Bar(*bar) if bar else None)
     return found.stopped_at, tuple(Hits.of(found.hits).pairs()), time.perf_counter_ns() - began, found.samples
 
 
 @lru_cache(KERNELS_MAX)
-def _prepare(kernel: str, params: bytes) -> Any:
+def _prepare(kernel: str, params: bytes, is_ranked: bool) -> Any:
     from zlb.kernels import load_kernel
     from zlb.kernels.function_kernel import prepare_promptly
     from zlb.wire import values
 
-    return prepare_promptly(load_kernel(kernel), values.unpack(params))
+    return prepare_promptly(load_kernel(kernel), values.unpack(params), is_ranked)

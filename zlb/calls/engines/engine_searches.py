@@ -15,7 +15,16 @@ from zlb.calls.engines.adapters import EngineWorkerDied, describe_engine_error
 from zlb.calls.engines.engine_runner import search_slice
 from zlb.calls.engines.engine_size import follow_size
 from zlb.core.ids import RunId
-from zlb.core.work import NO_KERNEL_VERSIONS, Hits, Outcome, Searched, SearchRange, Work, WorkFailed
+from zlb.core.work import (
+    NO_KERNEL_VERSIONS,
+    NO_RANKING,
+    Hits,
+    Outcome,
+    Searched,
+    SearchRange,
+    Work,
+    WorkFailed,
+)
 from zlb.drivers.run_executor import RunExecutor
 
 
@@ -40,7 +49,9 @@ class EngineRuns(RunExecutor):
     def _submit(self, run_id: RunId, work: SearchRange, retries: int) -> None:
         patterns = tuple(map(tuple, work.patterns))
         try:
-            task = pack_task(search_slice, run_id, *work[:5], patterns, work.kernel_version)
+            task = pack_task(
+                search_slice, run_id, *work[:5], patterns, work.kernel_version, *(work.bar or ())
+            )
             future = self._engine.submit(pickle.loads, task)
         except Exception as error:  # noqa: BLE001 - any error of any engine
             self._end(run_id, WorkFailed(describe_engine_error(error)))
@@ -75,5 +86,7 @@ class EngineRuns(RunExecutor):
                     return
                 outcome = WorkFailed(describe_engine_error(error))
                 if isinstance(error, TypeError) and search_slice.__name__ in str(error):
-                    outcome = WorkFailed(f"an engine's worker {NO_KERNEL_VERSIONS}")
+                    outcome = WorkFailed(
+                        f"an engine's worker {NO_RANKING if work.bar else NO_KERNEL_VERSIONS}"
+                    )
         self._end(run_id, outcome)

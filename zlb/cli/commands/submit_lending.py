@@ -48,6 +48,8 @@ def check_lending(request: SearchRequest, flags: SubmitFlags) -> list[str]:
 
 
 def _explain_obstacle(request: SearchRequest, flags: SubmitFlags) -> str:
+    if request.job.rule.is_ranked:
+        return f"browsers do not search with --{request.job.rule}"
     target = request.target
     if request.hashes and target.engine is not None:
         return "browsers cannot join a hash search on an engine"

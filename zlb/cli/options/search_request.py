@@ -156,7 +156,8 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
         if flags.roll_version is not None:
             spans = integer_spans(header, ranges)
     try:
-        request = SearchRequest.create(target, flags.file_kernel or name, params, spans)
+        rule, _ = choose_stop_rule(flags, is_short=False, listed=0)
+        request = SearchRequest.create(target, flags.file_kernel or name, params, spans, rule)
         tries = request.tests_per_hit
     except ValueError as error:
         raise click.UsageError(str(error)) from None
@@ -266,15 +267,15 @@ def choose_stop_rule(flags: SubmitFlags, is_short: bool, listed: int) -> tuple[S
 
     A search for so many `listed` digests ends when each is found.
     """
-    names = [name for name in ("first", "lowest", "count", "all") if getattr(flags, name)]
+    names = [name for name in ("first", "lowest", "count", "all", "best", "records") if getattr(flags, name)]
     if len(names) > 1:
         raise click.UsageError(f"{_join_options(names)} cannot be combined")
     if flags.count:
         return StopRule.COUNT, flags.count
     if listed and not names:
         return StopRule.COUNT, listed
-    if flags.all:
-        return StopRule.ALL, 0
+    if flags.all or flags.best or flags.records:
+        return StopRule(names[0]), 0
     if flags.lowest:
         return StopRule.LOWEST, 1
     if is_short and not flags.first:
@@ -289,9 +290,10 @@ def _read_parts(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
     goal = _read_goal(flags, name)
     if flags.file_kernel is not None:
         name = kernel.name
-    if not goal and isinstance(kernel, HashKernel):
+    if not (goal or flags.best or flags.records) and isinstance(kernel, HashKernel):
         raise click.UsageError(
-            "the search has no goal: give --difficulty, --digest, --target, --at-least, --nbits or a block --header"
+            "the search has no goal: "
+            "give --difficulty, --digest, --target, --at-least, --nbits, --best or a block --header"
         )
     if flags.roll_version is not None:
         raise click.UsageError("--roll-version needs --header")
@@ -322,9 +324,10 @@ def _read_header(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
         raise click.UsageError(f"--header: {mistake}")
     name = _HEADER_IMPLIES["algo"]
     goal = _read_goal(flags, name)
-    if goal:  # the target in the header is ignored, and need not make sense
+    is_ranked = flags.best or flags.records
+    if goal or is_ranked:  # the target in the header is ignored, and need not make sense
         params: dict[str, object] = {"prefix": flags.header[:NONCE_AT], "encoding": "u32le", **goal}
-        if "difficulty" in goal or "target" in goal or flags.match is not None:
+        if "difficulty" in goal or "target" in goal or flags.match is not None or not goal:
             params["match"] = "bitcoin"
     else:
         try:

@@ -190,6 +190,11 @@ class SubmitFlags(shared.Flags):
     )
     count: int | None = flag("-n", type=types.CountType(), help="Stop after N hits.")
     all: bool = flag(is_flag=True, help="Search the whole range, and report every hit.")
+    best: bool = flag(
+        is_flag=True,
+        help="Report each improvement of the lowest digest, or of a kernel's highest result. It needs no goal.",
+    )
+    records: bool = flag(is_flag=True, help="Like --best, but report each hit that beats all lower integers.")
     timeout: int | None = flag(
         type=types.DurationType(), help="Cancel the job after this time: 90, 90s, 5m or 1h30m."
     )

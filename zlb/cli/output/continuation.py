@@ -114,6 +114,8 @@ def _spell_command(request: SearchRequest, ranges: list[str], hits: int) -> str:
     if request.rolled is not None:
         raise Unspellable("with rolled versions, --range means nonces")
     job = request.job
+    if job.rule.is_ranked:
+        raise Unspellable("a new job would not know the hits that it has to beat")
     words = [*_spell_kernel(request), *(word for text in ranges for word in ("--range", text))]
     words += ["--count", str(job.hits_wanted - hits)] if job.rule is StopRule.COUNT else [f"--{job.rule}"]
     words += _spell_options(request.options, is_held(job.kernel))

@@ -249,14 +249,17 @@ def _goal(request: SearchRequest) -> str:
             goal = f"digest at least {bound.hex()}"
         case {"target": bytes(target)}:
             goal = f"digest at most {target.hex()}"
+        case {"difficulty": bits}:
+            goal = f"{bits} zero bits"
         case _:
-            goal = f"{request.params['difficulty']} zero bits"
-    assert request.tests_per_hit is not None
-    return f"{goal}: {_tries(request.tests_per_hit)}"
+            return "the most trailing zero bits" if request.match == "trailing" else "the lowest digest"
+    return goal if request.tests_per_hit is None else f"{goal}: {_tries(request.tests_per_hit)}"
 
 
 def _hits(request: SearchRequest) -> list[tuple[str, str]]:
     size, tries, mean = request.size, request.tests_per_hit, request.expected_hits
+    if request.job.rule.is_ranked:
+        return [("hits", "each that beats the earlier ones")]
     if count_listed(request.kernel, request.params):
         return [("hits", "one for each digest whose integer the range holds")]
     if tries is None or mean is None:
@@ -276,6 +279,8 @@ def stop_words(request: SearchRequest) -> str:
         "lowest": "at the lowest hit",
         "count": f"after {humanize.count(wanted, 'hit')}",
         "all": "at the end of the range",
+        "best": "at the end of the range, with the best hit",
+        "records": "at the end of the range, with its records",
     }[request.job.rule.value]
 
 

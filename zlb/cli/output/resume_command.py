@@ -58,10 +58,13 @@ def describe_resumption(
     changes: dict[str, object] = {}
     if checkpoint.path is not None and not may_edit_kernel:
         return f"to continue: {_rebuild_command(ctx, changes)}"
-    if not remaining or checkpoint.is_ordered:
+    if not remaining or checkpoint.is_ordered or (job.rule.is_ranked and (may_edit_kernel or is_new_job)):
         return ""
     # A word list has no --range. With rolled versions, it means nonces rather than the job's integers.
-    needs_file = ctx.params["words"] is not None or ctx.params["roll_version"] is not None
+    # A ranked search needs its earlier hits.
+    needs_file = (
+        ctx.params["words"] is not None or ctx.params["roll_version"] is not None or job.rule.is_ranked
+    )
     tracker_options = [
         name for name in ("tracker", "priority", "deadline") if ctx.params[name] not in (None, ())
     ]

@@ -22,7 +22,6 @@ from zlb.core.events import JobProgress, WorkerView
 from zlb.core.ids import NodeId
 from zlb.core.limits import MS, OUTPUT_BYTES_MAX, OUTPUT_LAST_NS, SECOND
 from zlb.core.machine_names import short_name
-from zlb.core.work import StopRule
 from zlb.drivers.system.signals import interrupt
 from zlb.search.request import SearchRequest
 
@@ -163,7 +162,7 @@ def _describe_time_left(request: SearchRequest, progress: JobProgress, per_s: fl
         return ""
     left_s = (progress.size - progress.done) / per_s
     wanted, tries = request.job.hits_wanted - progress.hits, request.tests_per_hit
-    searches_all = request.job.rule is StopRule.ALL or wanted <= 0
+    searches_all = wanted <= 0
     ends_before_hits = tries is not None and wanted * tries / per_s >= left_s
     if searches_all or ends_before_hits:
         return f"about {humanize.seconds(left_s)} left"

@@ -9,12 +9,14 @@ from zlb.api.catalog.handles import JobDetails
 from zlb.api.catalog.listing import CatalogEntry, Kind
 from zlb.api.status_fields import format_submitted, format_time
 from zlb.cli.options.command import as_json
+from zlb.cli.output.best_hit import describe_best
 from zlb.cli.output.continuation import describe_continuation, describe_rest
 from zlb.cli.output.dry_run import kernel_rows, stop_words
 from zlb.cli.output.result_limits import limit_fields, list_limits
 from zlb.cli.output.tables import entry_fields
 from zlb.core import humanize
 from zlb.core.limits import RESUME_RANGES_MAX, SECOND
+from zlb.core.work import Hit
 from zlb.protocols.tracker.queries import JobLine
 from zlb.search.request import SearchRequest
 
@@ -62,6 +64,8 @@ def _describe_search(entry: CatalogEntry, request: SearchRequest | None) -> Iter
         yield "stop", stop_words(request)
     hits = humanize.count(line.hits, "hit")
     yield "done", f"{humanize.share(line.done, line.size)}: {line.done} of {line.size} integers, {hits}"
+    if line.best is not None:
+        yield "best", describe_best(Hit(*line.best), line.kernel, request)
     if request is None:
         return
     tested = f"{line.tested} integers, about {line.recomputed} of them twice"

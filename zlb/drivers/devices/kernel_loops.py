@@ -37,7 +37,7 @@ class KernelLoops:
             return RangeAnswer("compiling")
         if error := loop.exception():
             raise KernelError(describe_failure(error)) from error
-        return KernelRun(loop.result(), order.start, order.stop, order.hits_max)
+        return KernelRun(loop.result(), order.start, order.stop, order.hits_max, order.floor)
 
     def _compile(self, translation: bytes) -> KernelLoop:
         """The parent has made the pickle, which has none of the user's classes."""

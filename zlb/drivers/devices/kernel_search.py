@@ -10,7 +10,8 @@ from zlb.kernels.function_kernel import FunctionKernel
 from zlb.kernels.functions.gpu.orders import RangeAnswer, RangeOrder
 from zlb.kernels.functions.standard_modules import standard_imports
 from zlb.kernels.functions.user_function import name_place
-from zlb.kernels.interface import Kernel
+from zlb.kernels.interface import Bar, Kernel, score_result
+from zlb.kernels.ranking import Improvements
 
 if TYPE_CHECKING:
     from zlb.kernels.functions.gpu.search import GpuSearch
@@ -35,10 +36,12 @@ class DeviceKernelSearch:
         self._translating = threading.Lock()
         self._search: GpuSearch | None = None
 
-    def search(self, start: int, stop: int, stop_flag: bytearray, hits_max: int) -> KernelOutcome:
+    def search(
+        self, start: int, stop: int, stop_flag: bytearray, hits_max: int, bar: Bar | None = None
+    ) -> KernelOutcome:
         """Search the beginning of a range. An empty one only asks whether that could be done from `start` on.
 
-        Raise the kernel's exception.
+        All calls have a `bar`, or none has. Raise the kernel's exception.
         """
         kernel, info = self._kernel, self._device.info
         if type(kernel) is not FunctionKernel:
@@ -55,12 +58,14 @@ class DeviceKernelSearch:
 
         with self._translating:
             search = self._search = self._search or GpuSearch(
-                kernel, kernel.read(self._params), info.target, self._ask
+                kernel if bar is None else kernel.rank(), kernel.read(self._params), info.target, self._ask
             )
         try:
             if start == stop:
                 search.prepare(start, stop_flag)
                 return Searched(start, (), 0)
+            if bar is not None:
+                return _search_ranked(search, start, stop, stop_flag, hits_max, bar)
             found, busy_ns, hindrance = search.search(start, stop, stop_flag, hits_max)
         except NotReady:
             return DeviceDeclined()
@@ -80,3 +85,13 @@ class DeviceKernelSearch:
             case DeviceLost():
                 raise _Unanswered(answer)
         return answer
+
+
+def _search_ranked(
+    search: GpuSearch, start: int, stop: int, stop_flag: bytearray, hits_max: int, bar: Bar
+) -> Searched:
+    """The floor does not rise within a run. That ends early if it has many hits, and the CPU then takes over."""
+    found, busy_ns, hindrance = search.search(start, stop, stop_flag, hits_max, bar.floor)
+    improvements = Improvements(bar, score_result)
+    improvements.add(found.hits)
+    return Searched(found.stopped_at, improvements.hits, busy_ns, hindrance=hindrance)

@@ -29,7 +29,13 @@ class BatchFinisher:
         return self._choice.stores.undo_after(compute, self._unsealed, self._stored)
 
     def finish(
-        self, batch: Batch, integers: Iterator[int], flag: memoryview, hits: Hits, hits_max: int
+        self,
+        batch: Batch,
+        integers: Iterator[int],
+        flag: memoryview,
+        hits: Hits,
+        hits_max: int,
+        floor: int = 0,
     ) -> int:
         """Add the hits of a batch, and return the first integer that is not tested."""
         known = {n: result for n, result in zip(batch.integers, batch.results, strict=False) if result > 0}
@@ -46,7 +52,7 @@ class BatchFinisher:
                 stopped_at = n
                 break
             try:
-                if not (result := compute(n)):
+                if not (result := compute(n)) or (type(result) is int and 0 < result <= floor):
                     continue
                 digests.append(
                     packed[result] if type(result) in NUMBERS else self._kernel.pack(result) or b""

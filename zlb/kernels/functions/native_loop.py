@@ -150,9 +150,10 @@ class NativeLoop:
             arena_bytes=self.arena_bytes, **{name: array.ctypes.data for name, array in buffers.items()}
         )
 
-        def run(start: int, stop: int, hits_max: int, records_max: int) -> Batch:
+        def run(start: int, stop: int, hits_max: int, records_max: int, floor: int = 0) -> Batch:
             frame.start, frame.count, frame.checksum = start, stop - start, 0
             frame.hits_max, frame.records_max = min(hits_max, records_max), records_max
+            frame.floor = floor
             began_ns = thread_time_ns()
             tested = self._code.call(ctypes.addressof(frame))
             integers, results = buffers["records"][: frame.record_count].T.tolist()

@@ -10,7 +10,7 @@ from importlib.util import find_spec
 from typing import Any
 
 from zlb.kernels.functions.user_function import UserFunction
-from zlb.kernels.interface import Found, Hit
+from zlb.kernels.interface import Found, Hit, score_result
 from zlb.kernels.long_integers import Position
 from zlb.kernels.python_turns import python_turn
 from zlb.kernels.stop_flags import PlainFlagSearch
@@ -25,6 +25,8 @@ def list_missing_packages() -> list[str]:
 class PlainSearch(PlainFlagSearch):
     """Calls the function for each integer; implements `Search`."""
 
+    score = staticmethod(score_result)
+
     def __init__(self, kernel: UserFunction, values: tuple[Any, ...], missing: list[str]) -> None:
         self.warnings = (
             f"a worker lacks {', '.join(missing)}, so plain Python computes {kernel.name} there, which is slower",
@@ -32,7 +34,7 @@ class PlainSearch(PlainFlagSearch):
         self._kernel, self._values = kernel, values
         self._named: set[int] = set()
 
-    def search(self, start: int, stop: int, stop_flag: Any, hits_max: int) -> Found:
+    def search(self, start: int, stop: int, stop_flag: Any, hits_max: int, floor: int = 0) -> Found:
         kernel = self._kernel
         hits: list[Hit] = []
         with Position(kernel.name, self._named) as position, python_turn:

@@ -57,7 +57,7 @@ class TextLoops:
         opened = {self.meanwhile: self.meanwhile.open(stop_flag)}
         loop: Loop | None = None
 
-        def run(start: int, stop: int, hits_max: int, records_max: int) -> Batch:
+        def run(start: int, stop: int, hits_max: int, records_max: int, floor: int = 0) -> Batch:
             nonlocal loop
             loop = None  # the wait for the compiler is no integer's fault
             integers = find_decade(start) if self._counts_digits else ALL_INTEGERS
@@ -66,7 +66,7 @@ class TextLoops:
                 opened[chosen] = chosen.open(stop_flag)
             loop = chosen
             run_loop, _ = opened[loop]
-            batch = run_loop(start, min(stop, integers.hi + 1), hits_max, records_max)
+            batch = run_loop(start, min(stop, integers.hi + 1), hits_max, records_max, floor)
             if loop is self.meanwhile:
                 return batch._replace(reasons=[WAITING] * len(batch.reasons), compiled_ns=None)
             return batch

@@ -24,11 +24,11 @@ class Twin:
         self.loop = loop
         self._run: Runner = loop.open(np.zeros(1, np.uint8))[0]
 
-    def repeat(self, integers: range) -> Repetition:
+    def repeat(self, integers: range, floor: int = 0) -> Repetition:
         start, checksum, busy_ns = integers.start, 0, 0
         results: dict[int, int] = {}
         while start < integers.stop:
-            batch = self._run(start, integers.stop, RECORDS_MAX, RECORDS_MAX)
+            batch = self._run(start, integers.stop, RECORDS_MAX, RECORDS_MAX, floor)
             results |= zip(batch.integers, batch.results, strict=True)
             checksum += batch.checksum
             busy_ns += batch.compiled_ns or 0

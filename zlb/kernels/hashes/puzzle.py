@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import compress
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zlb.kernels.hashes.bitcoin import Versions, read_versions
 from zlb.kernels.hashes.puzzles.chain import Chain, read_chain
@@ -24,14 +25,17 @@ from zlb.kernels.hashes.puzzles.matching import (
     rule_for_target,
     suggest_fromhex,
 )
+from zlb.kernels.hashes.puzzles.ranking import DigestOrder
 from zlb.kernels.interface import KernelError
 from zlb.kernels.validation import check_names, check_range, is_between
 
 AFFIX_BYTES_MAX = 64 * 1024
 """The longest prefix or suffix: a puzzle has to fit one message to a peer."""
 
-_GOALS = ("difficulty", "target", "at_least", "digest", "digests")
-_KEYS = frozenset({"prefix", "suffix", "encoding", "match", "times", "then", "versions", *_GOALS})
+GOALS = ("difficulty", "target", "at_least", "digest", "digests")
+RANKED = "ranked"
+"""The parameter that gives digests an order. The puzzle then needs no goal."""
+_KEYS = frozenset({"prefix", "suffix", "encoding", "match", "times", "then", "versions", RANKED, *GOALS})
 
 
 class Algorithm(Struct, frozen=True):
@@ -55,11 +59,17 @@ class Puzzle(Struct, frozen=True):
     rule: Rule | DigestList
     versions: Versions | None = None
     """If given, messages are block headers, and an integer stands for a version and a nonce."""
+    order: DigestOrder | None = None
+    """Set if the puzzle is `RANKED`."""
 
     @property
     def capacity(self) -> int:
         """One more than the largest integer that has a message."""
         return self.encoding.capacity * (self.versions.count if self.versions else 1)
+
+    def narrow(self, floor: int) -> Rule | DigestList:
+        """Return the rule for the hits whose score exceeds `floor`."""
+        return self.rule if self.order is None else self.order.narrow(floor)
 
     def digests(self, numbers: Iterable[int]) -> list[bytes]:
         """Return the digests of the messages for integers in [0, capacity)."""
@@ -136,13 +146,14 @@ def read_puzzle(name: str, params: object) -> Puzzle:
     encoding = read_encoding(params.get("encoding", "dec"))
     prefix, suffix = _affix(params, "prefix"), _affix(params, "suffix")
     chain = read_chain(name, params.get("times", 1), params.get("then"))
-    rule = _rule(params, chain.digest_bits)
+    order = _order(params, chain.digest_bits) if RANKED in params else None
+    rule = _rule(params, chain.digest_bits) if order is None else order.rule
     versions = None
     if "versions" in params:
         if not (chain == read_chain("sha256d") and encoding.name == "u32le" and not suffix):
             raise KernelError('versions requires a block header: sha256d, encoding "u32le" and no suffix')
         versions = read_versions(prefix, params["versions"])
-    return Puzzle(chain, prefix, suffix, encoding, rule, versions)
+    return Puzzle(chain, prefix, suffix, encoding, rule, versions, order)
 
 
 def _affix(params: Mapping[str, object], key: str) -> bytes:
@@ -154,8 +165,21 @@ def _affix(params: Mapping[str, object], key: str) -> bytes:
     return value
 
 
+def _order(params: Mapping[str, object], bits: int) -> DigestOrder:
+    if params[RANKED] is not True:
+        raise KernelError(f"{RANKED} must be True")
+    if params.keys() & {"digest", "digests"}:
+        raise KernelError("digests that match a given one have no order, so none is the best")
+    has_goal = any(goal in params for goal in GOALS)
+    rule = _rule(params if has_goal else {**params, "difficulty": 0}, bits)
+    assert isinstance(rule, Rule), "only digests make a list"
+    match = str(params.get("match", "leading" if "at_least" in params else "trailing"))
+    word, byteorder, *_ = rule_for_difficulty(match, 1, bits).word_test()
+    return DigestOrder(replace(rule, tested=(word, byteorder)), counts_zeros=match == "trailing")
+
+
 def _rule(params: Mapping[str, object], bits: int) -> Rule | DigestList:
-    goals = [goal for goal in _GOALS if goal in params]
+    goals = [goal for goal in GOALS if goal in params]
     if len(goals) != 1:
         raise KernelError("give exactly one of difficulty, target, at_least, digest and digests")
     goal, value = goals[0], params[goals[0]]

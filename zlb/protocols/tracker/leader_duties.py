@@ -61,6 +61,8 @@ class LeaderDuties:
         """The peers whose heartbeats have shown `Capability.KERNEL_VERSIONS`."""
         self._keep_tasks_private: set[NodeId] = set()
         """The same for `Capability.PRIVATE_TASKS`."""
+        self._rank: set[NodeId] = set()
+        """The same for `Capability.RANKING`."""
         self._declined: dict[NodeId, tuple[str, ...]] = {}
         """The jobs that each peer has declined in its last heartbeat."""
         self._unfit: set[NodeId] = set()
@@ -98,6 +100,9 @@ class LeaderDuties:
             self._assigned_for = None
         if beat.keeps_tasks_private != (node in self._keep_tasks_private):
             self._keep_tasks_private ^= {node}
+            self._assigned_for = None
+        if beat.ranks != (node in self._rank):
+            self._rank ^= {node}
             self._assigned_for = None
         if beat.declined != self._declined.get(node, ()):
             self._declined[node] = beat.declined
@@ -140,6 +145,7 @@ class LeaderDuties:
                 self._unfit.discard(node)
                 self._compare_versions.discard(node)
                 self._keep_tasks_private.discard(node)
+                self._rank.discard(node)
                 self._declined.pop(node, None)
             self._proposals.append(Leave(tuple(gone)))
         self._advance_log_time(now)
@@ -238,6 +244,8 @@ class LeaderDuties:
                 fit = [node for node in fit if node in self._compare_versions]
             if is_private_task(jobs[job].spec.kernel, jobs[job].spec.admits_volunteers):
                 fit = [node for node in fit if node in self._keep_tasks_private]
+            if jobs[job].spec.rule.is_ranked:
+                fit = [node for node in fit if node in self._rank]
             node = min(fit, key=order, default=None)
             if node is None:
                 continue

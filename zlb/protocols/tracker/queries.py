@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Annotated, get_args
 
@@ -17,6 +17,7 @@ from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import (
     CREDITED_MAX,
     CREDITED_TOLD_MAX,
+    HITS_PER_CHECKPOINT_MAX,
     HITS_PER_REPORT_MAX,
     MESSAGE_BYTES_MAX,
     NO_PROGRESS_NS,
@@ -74,6 +75,8 @@ class JobLine(Struct, frozen=True, array_like=True):
     """Whether it is a detached search that is open, failed or unread, and so is not evicted."""
     new_folder: str = ""
     """See `JobEntry.folder`."""
+    best: HitPair | None = None
+    """Under a ranked rule: the best hit so far."""
 
     @property
     def folder(self) -> str:
@@ -127,6 +130,8 @@ class CreditLine(Struct, frozen=True, array_like=True):
 LIST_BYTES_MAX = MESSAGE_BYTES_MAX - 16_384
 HISTORY_PAGE = 5_000
 """At most 480 KB."""
+RANKED_MAX = HITS_PER_CHECKPOINT_MAX
+"""As many as may have been saved before their ranges."""
 LOOSE_MAX = 10_000
 """Some 90 KB; there are few, unless a worker with many hits has just been found out."""
 
@@ -153,6 +158,8 @@ class Resumption(Struct, frozen=True, array_like=True):
     by_earlier_kernels: tuple[WireSpan, ...] = ()
     has_history: bool = False
     """Whether `ReadHistory` tells more: authors, or hits that `loose` has no room for."""
+    ranked: tuple[HitPair, ...] = ()
+    """Under a ranked rule: the latest `RANKED_MAX` hits."""
 
 
 class HistoryPage(Struct, frozen=True, array_like=True):
@@ -355,6 +362,7 @@ def _line(registry: Registry, job: JobId, time_ns: int) -> JobLine:
         still_ns=until - max(entry.advanced_at, entry.submitted_at),
         is_kept=job in registry.kept,
         new_folder=entry.folder,
+        best=next(_list_ranked(entry), None),
     )
 
 
@@ -362,7 +370,7 @@ def _shown(entry: JobEntry) -> dict[int, bytes]:
     """The hits that are results: no more than were asked for, though more were found; of a search for the lowest only
     the last, and only when it is proven to be so."""
     rule, wanted = entry.spec.rule, entry.spec.hits_wanted
-    if rule is StopRule.ALL:
+    if rule.covers_range:
         return entry.hits
     if rule is not StopRule.LOWEST:
         if len(entry.hits) <= wanted:
@@ -370,6 +378,11 @@ def _shown(entry: JobEntry) -> dict[int, bytes]:
         return dict(islice(entry.hits.items(), wanted))
     lowest = _lowest(entry)
     return dict([lowest]) if lowest is not None and entry.status is Status.FOUND else {}
+
+
+def _list_ranked(entry: JobEntry) -> Iterator[HitPair]:
+    """Yield the hits of a ranked job, the best first. Coordinators save each after those that it beats."""
+    return reversed(entry.hits.items()) if entry.spec.rule.is_ranked else iter(())
 
 
 def _lowest(entry: JobEntry) -> HitPair | None:
@@ -430,4 +443,5 @@ def _resumption(entry: JobEntry, has_authors: bool = False) -> Resumption:
         searchers=() if is_held(entry.spec.kernel) else tuple(entry.credit.items()),
         by_earlier_kernels=tuple(entry.by_earlier_kernels),
         has_history=has_authors or unnamed > 0,
+        ranked=tuple(islice(_list_ranked(entry), RANKED_MAX)),
     )

@@ -78,7 +78,7 @@ from zlb.wire.feed_messages import Subscription
 SNAPSHOT_FORMAT = TRACKER_SNAPSHOT
 """Version 1 is the array `_RegistryState`. It cannot grow: the previous release, which receives our snapshots
 during a rolling upgrade, refuses a longer one. Version 2, the map `_StateWithEviction`, follows `EvictByEnd`, and
-version 3 `AllowReopening`."""
+version 3 `AllowReopening`. A snapshot with a ranked job has version 4."""
 
 _DECODER = msgspec.msgpack.Decoder(Commands)
 """Made once: that costs as much as some dozen commands."""
@@ -203,6 +203,8 @@ class Registry:
         if not self.evicts_by_end:
             return msgspec.msgpack.encode(state)
         version = 3 if self.reopens else 2
+        if self.reopens and any(entry.spec.rule.is_ranked for entry in self.jobs.values()):
+            version = 4
         authored = {job: write_authored(authorship) for job, authorship in self.authorship.items()}
         whole = _StateWithEviction(
             version, state, list(self._ended), list(self.evicted), list(self.kept), authored

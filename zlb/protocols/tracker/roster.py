@@ -112,6 +112,7 @@ class RosterService(Subcore):
             compares_versions=self.neighbours.supports(src, Capability.KERNEL_VERSIONS),
             declined=heartbeat.declined,
             keeps_tasks_private=self.neighbours.supports(src, Capability.PRIVATE_TASKS),
+            ranks=self.neighbours.supports(src, Capability.RANKING),
         )
         self._peers[src] = heartbeat.version
         if duties is not None:

@@ -11,6 +11,7 @@ import { find, ignoreDoubleClicks, resize, show, table, tint } from "./widgets.j
  * @typedef {{job: string, name: string, kernel: string, status: string, detail: string, size: string, done: string,
  *   state: string, label: string, resumable: boolean, task?: string,
  *   hits: string, recomputed: string, elapsed_s: number, eta_s: ?number, speed: number, last_hits: Hit[],
+ *   best: ?Hit,
  *   managed: boolean, offered: ?boolean, map: ?RangeMap, goal: string, epoch: number,
  *   calls: ?import("./programs.js").Calls, search?: string, kind?: string, submitter?: ?string, keeper?: ?string,
  *   standby?: {text: string},
@@ -132,9 +133,9 @@ export function drawJob(card, job, canChange) {
   const when = [(job.name || job.task) && job.job, job.submitted && format.date(job.submitted)];
   show(find(".when", card), when.filter(Boolean).join(" · "));
   find(".uncollected", card).hidden = !job.uncollected || isOpen(job);
-  const answer = job.status === "found" && job.hits === "1" ? job.last_hits[0] : undefined;
+  const answer = job.status === "found" && job.hits === "1" ? job.last_hits[0] : job.best;
   if (job.calls?.failed) show(find(".answer", card), `${format.exact(job.calls.failed)} failed`, "answer bad");
-  else show(find(".answer", card), answer ? (answer.text ?? answer.n) : "", "answer");
+  else show(find(".answer", card), answer ? `${job.best ? "best: " : ""}${answer.text ?? answer.n}` : "", "answer");
   if (find(".state", card).textContent !== job.label) show(find(".notice", card), "");
   show(find(".state", card), job.label, `state ${isOpen(job) ? job.state : job.status}`);
   card.classList.toggle("troubled", Boolean(job.calls?.failed));

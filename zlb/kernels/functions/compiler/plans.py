@@ -26,6 +26,8 @@ class Plan:
     target: Target = VARIANTS["generic"]
     integers: Int = ALL_INTEGERS
     """Those that the code is given."""
+    is_ranked: bool = False
+    """Whether the loop reports only the results above a floor, which it gets with each call."""
 
     @property
     def has_checksum(self) -> bool:

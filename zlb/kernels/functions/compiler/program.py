@@ -138,6 +138,10 @@ def _convert_result(flow: Flow, result: Value) -> Value:
         if not isinstance(result.type, Float):
             flow.give_up_if("true", what)
         flow.give_up_if(floats.compare(flow, "lt", result, make_float(1.0)), what)
-        return integers.assume(flow, floats.truncate(flow, result.parts[0]), 1, WORD_MAX)
+        whole = integers.assume(flow, floats.truncate(flow, result.parts[0]), 1, WORD_MAX)
+        if flow.findings.plan.is_ranked:
+            exact = flow.emit(f"sitofp i64 {whole.parts[0]} to double")
+            flow.give_up_if(flow.emit(f"fcmp une double {exact}, {result.parts[0]}"), what)
+        return whole
 
     return flow.choose(operators.test(flow, result), convert_hit, lambda: make_int(0))

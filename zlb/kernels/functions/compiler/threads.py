@@ -16,6 +16,7 @@ from zlb.kernels.functions.compiler import division, opaque
 from zlb.kernels.functions.compiler.budget import BUDGET, ROLLED_METADATA
 from zlb.kernels.functions.compiler.flow import UNROLLING, Flow
 from zlb.kernels.functions.compiler.memory import WORD_LOOPS
+from zlb.kernels.functions.compiler.module import name_floor
 from zlb.kernels.functions.compiler.routines import Routine
 
 CHECKSUM_MARK = 1 << 63
@@ -27,7 +28,7 @@ UNROLLED_WORK_MAX, UNROLLED_COLUMNS = 300, 4
 
 ENTRY = """
 define ptx_kernel void @{name}(ptr %found, {table_parameters}ptr noalias %arenas,
-    i64 %start, i64 %stop, i64 %origin, i32 %columns, i32 %sampled) "no-builtins" {{
+    i64 %start, i64 %stop, i64 %origin, i32 %columns, i32 %sampled, i64 %floor) "no-builtins" {{
 entry:
   %addresses = alloca [{table_count} x ptr]{table_stores}
   %budget = alloca i32
@@ -72,7 +73,7 @@ test:
   store i64 0, ptr %trace
   %result = call i64 @test(i64 %n, i64 %n.high, i32 %n.low, ptr %budget,
     ptr %addresses, ptr %arena, i64 {arena_bytes}, ptr %trace, ptr %found)
-  %is.quiet = icmp eq i64 %result, 0
+  %is.quiet = icmp ule i64 %result, {floor}
   br i1 %is.quiet, label %count, label %report, !prof !{{!"branch_weights", i32 2000, i32 1}}
 report:
   call void @record(ptr %found, i64 %n)
@@ -160,6 +161,7 @@ def assemble_threads(flow: Flow, arena_bytes: int) -> ThreadModule:
     body = flow.format_body().replace(f", !llvm.loop {UNROLLING}", "")
     entry = ENTRY.format(
         name=KERNEL_NAME,
+        floor=name_floor(flow),
         table_parameters="".join(f"ptr noalias readonly %table.{at}, " for at in tables),
         table_count=len(tables),
         table_stores="".join(TABLE_STORE.format(at=at) for at in tables),

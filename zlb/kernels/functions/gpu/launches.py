@@ -26,7 +26,7 @@ from zlb.kernels.targets.target import Target
 
 ARENAS_BYTES_MAX = 256 << 20
 """For all threads of a launch. It bounds their number."""
-SCALAR_TYPES = tuple(map(np.dtype, (np.uint64, np.uint64, np.uint64, np.uint32, np.uint32)))
+SCALAR_TYPES = tuple(map(np.dtype, (np.uint64, np.uint64, np.uint64, np.uint32, np.uint32, np.uint64)))
 WORK_PER_BLOCK = 1000
 """The instructions of a hashed block, in which the pipeline sizes its first launches."""
 BLOCKS_MAX = 256
@@ -84,6 +84,7 @@ class KernelOrder(NamedTuple):
     columns: int
     sampled: int
     """The integer whose thread reports its checksum."""
+    floor: int = 0
 
     @property
     def origin(self) -> int:
@@ -99,16 +100,19 @@ class KernelOrder(NamedTuple):
         start, stop = self.integers.start, self.integers.stop
         threads = -(-(stop - self.origin) // self.columns)
         sampled_thread = (self.sampled - self.origin) // self.columns
-        return LaunchArguments(threads, 1, [start, stop, self.origin, self.columns, sampled_thread])
+        return LaunchArguments(
+            threads, 1, [start, stop, self.origin, self.columns, sampled_thread, self.floor]
+        )
 
 
 class KernelRun(Run[KernelOrder]):
     """The results of a range. It ends early if they are many, because the search has to deal with them."""
 
-    def __init__(self, loop: KernelLoop, start: int, stop: int, hits_max: int) -> None:
+    def __init__(self, loop: KernelLoop, start: int, stop: int, hits_max: int, floor: int = 0) -> None:
         super().__init__(start, stop)
         self._loop = loop
         self._hits_left = hits_max
+        self._floor = floor
         self._results: dict[int, int] = {}
         self._twin_s = 0.0
 
@@ -136,7 +140,8 @@ class KernelRun(Run[KernelOrder]):
     def make_order(self, integers: range, planner: Planner) -> KernelOrder:
         loop = self._loop
         integers = integers[: min(planner.find_size(loop), loop.count_max * loop.row_size)]
-        return KernelOrder(loop, integers, loop.choose_columns(len(integers)), random.choice(integers))
+        columns = loop.choose_columns(len(integers))
+        return KernelOrder(loop, integers, columns, random.choice(integers), self._floor)
 
     def list_proofs(self, order: KernelOrder) -> Iterator[KernelOrder]:
         integers = range(self.done, self.stop)[: min(PROOF_BLOCKS // self._loop.blocks, RECORDS_MAX - 1)]
@@ -151,7 +156,7 @@ class KernelRun(Run[KernelOrder]):
             began_s = time.perf_counter()
             result = self._loop.twin.compute(n) if n in order.integers and n not in self._results else 0
             self._twin_s += time.perf_counter() - began_s
-            if not result:
+            if 0 <= result <= order.floor:
                 raise WrongResult(f"it reported {n}, which native code does not")
             self._results[n] = result
             self._hits_left -= result > 0
@@ -162,7 +167,7 @@ class KernelRun(Run[KernelOrder]):
     def _check_sample(self, order: KernelOrder, records: list[int]) -> list[int]:
         """Return the integers among the ascending records of a launch."""
         sample = order.sample
-        repeated = self._loop.twin.repeat(sample)
+        repeated = self._loop.twin.repeat(sample, order.floor)
         integers = records[:-1]
         has_same_results = [n for n in integers if n in sample] == list(repeated.results)
         if records[-1:] != [CHECKSUM_MARK | repeated.checksum % 2**32] or not has_same_results:

@@ -13,6 +13,7 @@ class RangeOrder(Struct, frozen=True):
     start: int
     stop: int
     hits_max: int
+    floor: int = 0
     translation: bytes = b""
     """A pickled `Translation`, if the process has said that it lacks this one."""
 

@@ -77,8 +77,8 @@ class GpuLoop:
     def open(self, stop_flag: Any) -> tuple[Runner, Callable[[], None]]:
         """The runner raises `NotReady`. No integer is ever long there."""
 
-        def run(start: int, stop: int, hits_max: int, records_max: int) -> Batch:
-            order = RangeOrder(self._key, start, stop, hits_max)
+        def run(start: int, stop: int, hits_max: int, records_max: int, floor: int = 0) -> Batch:
+            order = RangeOrder(self._key, start, stop, hits_max, floor)
             answer = self._ask(order, stop_flag)
             if answer.state == "unknown":
                 answer = self._ask(
@@ -135,11 +135,11 @@ class GpuSearch:
         run, _ = loop.open(stop_flag)
         run(n, min(n + TRIAL_COUNT, integers.stop), 1, 1)
 
-    def search(self, start: int, stop: int, stop_flag: Any, hits_max: int) -> GpuFound:
+    def search(self, start: int, stop: int, stop_flag: Any, hits_max: int, floor: int = 0) -> GpuFound:
         """Search the beginning of a range. Raise `NotReady`, `Unfit`, or the kernel's exception."""
         loop, integers = self._find_loop(start)
         run, _ = loop.open(stop_flag)
-        batch = run(start, min(stop, integers.stop), hits_max, hits_max)
+        batch = run(start, min(stop, integers.stop), hits_max, hits_max, floor)
         hits = Hits()
         python_ns = 0
         if batch.first_reason is None:
@@ -148,7 +148,7 @@ class GpuSearch:
             with Position(self._kernel.name, self._named) as position, python_turn:
                 began_ns = perf_counter_ns()
                 left = position.follow_python(batch.integers)
-                stopped_at = self._finisher.finish(batch, left, memoryview(stop_flag), hits, hits_max)
+                stopped_at = self._finisher.finish(batch, left, memoryview(stop_flag), hits, hits_max, floor)
                 python_ns = perf_counter_ns() - began_ns
         busy_ns = (batch.compiled_ns or 0) + python_ns
         hindrance = self._review(loop, start, batch, python_ns, busy_ns)

@@ -23,7 +23,7 @@ from zlb.kernels.hashes.codegen.early_reject import can_gain
 from zlb.kernels.hashes.gpu.loop import DeviceLoop, choose_loop, list_loops
 from zlb.kernels.hashes.gpu.source import DIGESTS, TESTS
 from zlb.kernels.hashes.puzzle import Puzzle
-from zlb.kernels.hashes.puzzles.matching import NOWHERE
+from zlb.kernels.hashes.puzzles.matching import NOWHERE, WordTest
 from zlb.kernels.hashes.searching.loop_proof import GO_ON, REPEATS_MAX
 from zlb.kernels.hashes.searching.search import Findings, HashSearch, Segment
 from zlb.kernels.interface import Pattern
@@ -102,15 +102,18 @@ class DeviceSearch(HashSearch):
             if not self._is_short(segment):
                 yield self._get_loops(segment, self._rejects_early(patterns))[0]
 
-    def make_order(self, integers: range, patterns: Sequence[Pattern], planner: Planner) -> Order:
+    def make_order(
+        self, integers: range, patterns: Sequence[Pattern], planner: Planner, test: WordTest | None = None
+    ) -> Order:
         """Describe a launch for the beginning of `integers`.
 
         It uses a layout's first loop until a better one is compiled, so a search waits only once for each layout.
+        A `test` replaces the puzzle's.
         """
         segment = next(self._split_range(integers.start, integers.stop))
         rejects_early = self._rejects_early(patterns)
         loops = self._get_loops(segment, rejects_early)
-        tests = [self._test.pattern, *patterns]
+        tests = [(test or self._test).pattern, *patterns]
         recorded = sum(2.0 ** -pattern.mask.bit_count() for pattern in tests if pattern != NOWHERE)
         recorded += len(self._test.listed) * LISTED_SHARE
         size = min(planner.find_size(loops[0]), int(RECORDS_MAX / 2 / recorded))
@@ -159,7 +162,7 @@ class DeviceSearch(HashSearch):
             for samples, pattern in zip(found.samples, patterns, strict=True):
                 if word & pattern.mask == pattern.value:
                     samples.append(n)
-            if self.puzzle.rule.accepts(digest):
+            if found.rule.accepts(digest):
                 found.hits.extend([(n, digest)])
                 if found.is_enough:
                     return n + 1

@@ -64,6 +64,8 @@ class Rule(Struct, frozen=True):
     limit: int
     value: int = 0
     bits: int = 256
+    tested: tuple[int, ByteOrder] | None = None
+    """The word and the byte order of `word_test`, if they must not change with the limit. Samples depend on them."""
 
     @property
     def digest(self) -> bytes | None:
@@ -98,8 +100,12 @@ class Rule(Struct, frozen=True):
         )
         words = range(0, len(masks), WORD_BYTES)
         at = max(words, key=lambda at: (int.from_bytes(masks[at : at + WORD_BYTES]).bit_count(), at))
+        if self.tested is not None:
+            at = self.tested[0] * WORD_BYTES
         mask, value = masks[at : at + WORD_BYTES], values[at : at + WORD_BYTES]
         order: ByteOrder = "big" if int.from_bytes(mask, "big") > int.from_bytes(mask, "little") else "little"
+        if self.tested is not None:
+            order = self.tested[1]
         pattern = Pattern(int.from_bytes(mask, order), int.from_bytes(value, order))
         return WordTest(at // WORD_BYTES, order, pattern)
 

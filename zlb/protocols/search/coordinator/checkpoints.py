@@ -32,6 +32,8 @@ class ResumedState(NamedTuple):
     authors: tuple[str, ...] | None = None
     """All who may have searched any of `done` outside of `authored`; None: anybody."""
     authored: tuple[Authored, ...] = ()
+    ranked: tuple[Hit, ...] = ()
+    """Under a ranked rule: the hits, or the latest of them."""
 
 
 class ReportId(NamedTuple):
@@ -84,6 +86,10 @@ class CheckpointBuffer:
             self._done.add(start, stop)
             self._undone.remove(start, stop)
         self._hits += ((finder, hit) for hit in hits)
+
+    def drop_hits(self) -> None:
+        """Drop the unsaved hits, because a better one follows. The log then has improvements in their order."""
+        self._hits.clear()
 
     def add_author(self, author: NodeId, spans: Sequence[Span]) -> None:
         self._authorship.extend((author, start, stop) for start, stop in spans)

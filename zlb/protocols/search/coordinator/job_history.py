@@ -44,6 +44,7 @@ class JobHistory:
             loose=told.loose if self._hits is None else tuple(self._hits),
             authors=self._list_other_authors(),
             authored=tuple(self._authorship),
+            ranked=tuple(Hit(*pair) for pair in told.ranked),
         )
 
     def find_unattributed_cheat(self) -> NodeId | None:

@@ -55,6 +55,7 @@ def describe_job(coordinator: Coordinator, now: int, name: str = "") -> JobStatu
         cells=cells,
         params=coordinator.job.params if len(coordinator.job.params) <= STATUS_PARAMS_BYTES_MAX else b"",
         name=name[:TEXT_BYTES_MAX],
+        best=coordinator.found.best,
     )
 
 

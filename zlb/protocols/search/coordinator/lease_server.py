@@ -17,7 +17,7 @@ from zlb.core.events import JobWarning
 from zlb.core.ids import JobId, LeaseId, NodeId
 from zlb.core.limits import TEAM_NAMED_MAX, TEXT_BYTES_MAX
 from zlb.core.node import Core
-from zlb.core.work import NO_KERNEL_VERSIONS, NO_PRIVATE_TASKS
+from zlb.core.work import NO_KERNEL_VERSIONS, NO_PRIVATE_TASKS, NO_RANKING
 from zlb.protocols.search.coordinator.chunk_size import ChunkSizer
 from zlb.protocols.search.coordinator.stalls import StalledLeases
 from zlb.protocols.search.coordinator.worker_records import WorkerRecord, WorkerRecords
@@ -55,6 +55,9 @@ class LinkFacts(NamedTuple):
     """Whether a neighbour may be looking for work. Only peers know the loads of their neighbours."""
     follows_reopening: Callable[[NodeId], bool] = lambda node: True
     """Whether a worker has `Capability.REOPENING`. Others ignore a job that they have seen end."""
+    ranks: Callable[[NodeId], bool] = lambda node: True
+    """Whether a worker has `Capability.RANKING`."""
+    is_browser: Callable[[NodeId], bool] = lambda node: False
 
 
 NO_LINKS = LinkFacts(
@@ -102,6 +105,8 @@ class LeaseServer(Core):
             return NO_KERNEL_VERSIONS
         if self.is_private() and not self.links.keeps_tasks_private(node):  # it might pass the job on
             return NO_PRIVATE_TASKS
+        if self._is_ranked() and not self.links.ranks(node):
+            return "is a browser, which ranks no hits" if self.links.is_browser(node) else NO_RANKING
         return ""
 
     def turn_away(self, src: NodeId) -> bool:
@@ -180,6 +185,9 @@ class LeaseServer(Core):
     def _warn(self, text: str) -> None:
         """Tell the job's submitter."""
         self._emit(JobWarning(self.job_id, text))
+
+    def _is_ranked(self) -> bool:
+        raise NotImplementedError
 
     def _has_kernel_version(self) -> bool:
         """Return whether the job is for one version of a user's installed kernel."""

@@ -417,6 +417,7 @@ class SubleaseServer(LeaseServer):
             lease_id,
             patterns,
             self._list_excluded(sublease.worker, sublease.lease.excluded),
+            sublease.lease.floor,
         )
 
     def _forget_absent(self) -> bool:
@@ -555,6 +556,9 @@ class SubleaseServer(LeaseServer):
 
     def _warn(self, text: str) -> None:
         self.job.warnings.add([text])
+
+    def _is_ranked(self) -> bool:
+        return self.job.spec is not None and bool(self.job.spec.ranking)
 
     def _has_kernel_version(self) -> bool:
         return self.job.spec is not None and bool(self.job.spec.kernel_version)
