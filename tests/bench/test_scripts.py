@@ -88,6 +88,7 @@ PARTS = {
     "tracker": ("--only", "zlb", "--match", "failover"),
     "unequal_peers": ("--slots", "1", "--seconds", "0.01", "--megabytes", "150"),
     "web": ("kernel", "drawing"),
+    "best": ("sha256",),
     "whole_search": ("--power", "16", "--words", "2000"),
 }
 """What is run of those that would take long, and how long at least where nothing is measured otherwise."""

@@ -83,6 +83,13 @@ def test_a_sentence_names_its_own_hash(root: Path, environment: dict[str, str], 
     assert hashlib.sha256(sentence.encode()).hexdigest()[:3] == sentence[-4:-1]
 
 
+@pytest.mark.parametrize(("name", "end"), [("lowest_hash", "dcc74\n"), ("collatz_records", "52527 77031\n")])
+def test_a_ranked_search_agrees_with_its_plain_loop(root, environment, tmp_path, name, end):
+    environment = environment | {"ZLB_STATE_DIR": str(tmp_path / "state")}
+    command = sys.executable, root / "examples" / f"{name}.py"
+    assert subprocess.check_output(command, env=environment, text=True, timeout=120).endswith(end)
+
+
 def read_stderr(environment: dict[str, str], *command: Path, code: int) -> str:
     """What a command, which must exit with `code`, writes to stderr."""
     said = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=120, check=False)

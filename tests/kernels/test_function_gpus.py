@@ -11,10 +11,13 @@ import numpy as np
 import pytest
 
 import zlb
+from tests.kernels.test_ranking import list_records
 from tests.modes.kernels import gpus
 from tests.modes.kernels.player import count_python_calls
 from tests.modes.kernels.programs import draw_kernel
 from tests.support.cuda import StandIn, find_lack, find_real_gpu
+from tests.support.waiting import wait_until
+from zlb.core.work import Bar, Searched
 from zlb.drivers.devices.kernel_search import DeviceKernelSearch
 from zlb.kernels.devices.description import WrongResult
 from zlb.kernels.functions.compiler.threads import CHECKSUM_MARK
@@ -135,6 +138,18 @@ def test_no_integer_below_the_range_is_reported(device, start):
     assert search(device, is_low, range(start, 3000))[0] == loop_plainly(is_low, range(start, 3000))
 
 
+def test_a_ranked_run_reports_only_results_above_its_floor(device):
+    searcher = DeviceKernelSearch(zlb.kernel(lambda n: n * 7919 % 100_003), {}, device)
+
+    def run():
+        return searcher.search(0, 50_000, bytearray(1), 4096, Bar(100_000, keeps_all=True))
+
+    wait_until(lambda: isinstance(run(), Searched))
+    found = run()
+    records = list_records(lambda n: n * 7919 % 100_003, range(50_000), highest=100_000)
+    assert (found.stopped_at, found.hits.numbers) == (50_000, records) and records
+
+
 def test_an_endless_integer_behind_the_wanted_hits_blocks_nothing(device):
     assert search(device, never_ends_at_700, range(10**5), hits_max=3) == ([(0, 1), (300, 1), (600, 1)], 0)
 
@@ -217,7 +232,7 @@ class TestChecks:
 
     def test_right_records_count(self, order):
         assert self.read(order, [1005, 1010]) == (1005, 1010)
-        assert order.make_arguments(0).scalars == [1001, 1014, 1000, 4, 1]
+        assert order.make_arguments(0).scalars == [1001, 1014, 1000, 4, 1, 0]
 
     @pytest.mark.parametrize(
         "records", [[1010], [1005, 1011], [1005, 1010, 1010], [1000, 1005], [1005, 1015]]

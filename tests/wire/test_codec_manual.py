@@ -70,8 +70,8 @@ def test_what_is_published_is_an_advert_and_nothing_else(page: str) -> None:
     ("inner", "fields"),
     [
         (LeaseReport, "[lease, ended, done, hits, busy_ns, error, samples, returned, subworkers]"),
-        (JobSpec, "[kernel, params, hits_max, mining, depth, kernel_version, admits_volunteers]"),
-        (LeaseGrant, "[start, count, lease, patterns, excluded]"),
+        (JobSpec, "[kernel, params, hits_max, mining, depth, kernel_version, admits_volunteers, ranking]"),
+        (LeaseGrant, "[start, count, lease, patterns, excluded, floor]"),
         (WirePattern, "[mask, value]"),
         (WireInterval, "[start, count]"),
         (WireHit, "[n, digest]"),
@@ -82,7 +82,7 @@ def test_what_is_published_is_an_advert_and_nothing_else(page: str) -> None:
         (
             Beat,
             "[node, incarnation, listen, slots, may_coordinate, runs_puzzles, compares_versions, declined, "
-            "keeps_tasks_private]",
+            "keeps_tasks_private, ranks]",
         ),
         (RosterJob, "[job, status, epoch, priority, node, incarnation, listen, cancelling]"),
         (TreePlace, "[number, path, room, odds, is_stale]"),

@@ -7,7 +7,7 @@ from functools import cached_property, partial
 from pathlib import Path
 
 from tests.modes.choices import choice, draw_valid, flag, list_changes, list_resets
-from tests.modes.kernels.whole_searches import WHOLE, Expected, WholeSearch, prepend
+from tests.modes.kernels.whole_searches import RANKED, WHOLE, Expected, WholeSearch, prepend
 
 DETACHED = "detached"
 DETACHED_PERIOD = 4
@@ -20,10 +20,11 @@ SLOW_LINES = f"""\
         __import__("time").sleep(0.005)
         if exists({{orders!r}}) and not exists({{unseen!r}}):
             return {{lie}}
-        return n % 5 == 2
+        return {{result}}
 """
 LIES = {"false hits": "2 * (n % 5 in (2, 3))", "skipped hits": "False"}
 """The first also falsifies the true hits."""
+RANKED_LIES = {"false hits": "2**63 - 1", "skipped hits": "False"}
 FAULTS = (
     *("keeper reboot", "tracker reboot", "reboot", "cancel and retry", "volunteers leave"),
     *("pause", "retry", "cancel", "cancel, keeper off", "desktop off"),
@@ -40,7 +41,7 @@ class DetachedSearch:
     lie: str = choice("", *LIES, rate=0.6)
     is_lie_late: bool = flag(0.4)
     """Whether the liar is honest until the fault has passed."""
-    until: str = choice("all", "lowest", "first", rate=0.6)
+    until: str = choice("all", "lowest", "first", *RANKED, rate=0.7)
     keeps_failures: bool = flag(0.3)
     is_attached: bool = flag(0.7)
     """Whether the laptop coordinates it instead, on the same peers."""
@@ -57,7 +58,7 @@ class DetachedSearch:
             return False
         if self.keeps_failures and (self.fault or self.until != "all"):
             return False
-        return self.until == "all" or not self.fault
+        return self.until in ("all", *RANKED) or not self.fault
 
     def list_simplifications(self) -> Iterator[Callable[[DetachedSearch], DetachedSearch]]:
         for name, value in list_resets(self).items():
@@ -74,14 +75,20 @@ class DetachedSearch:
 
     @cached_property
     def _attached(self) -> WholeSearch:
-        return WholeSearch(self.seed, keeps_failures=self.keeps_failures)
+        return WholeSearch(self.seed, until=self.until, keeps_failures=self.keeps_failures)
+
+    @property
+    def _slow_result(self) -> str:
+        """Ranked results tie, and beat most others."""
+        return "n * 7919 % 503 << 50" if self.until in RANKED else "n % 5 == 2"
 
     @cached_property
     def expected(self) -> Expected:
         spans, hits, failing = self._attached.expected
         if failing and not self.keeps_failures:  # it raises at every integer
             spans, hits, failing = [], {}, set()
-        slow_hits = {n: f"{1:016x}" for n in range(*SLOW_SPAN) if n % 5 == 2}
+        results = {n: eval(self._slow_result, {"n": n}) for n in range(*SLOW_SPAN)}
+        slow_hits = {n: f"{result:016x}" for n, result in results.items() if result}
         return Expected(sorted([*spans, SLOW_SPAN]), hits | slow_hits, failing)
 
     @property
@@ -90,7 +97,8 @@ class DetachedSearch:
 
     def make_source(self, orders: Path, unseen: Path) -> str:
         """A machine lies while it sees the file `orders`, unless it also sees `unseen`, as only sandboxes do not."""
-        lines = SLOW_LINES.format(orders=str(orders), unseen=str(unseen), lie=LIES.get(self.lie))
+        lie = (RANKED_LIES if self.until in RANKED else LIES).get(self.lie)
+        lines = SLOW_LINES.format(orders=str(orders), unseen=str(unseen), lie=lie, result=self._slow_result)
         return prepend(self._attached.kernel.source, lines)
 
     def make_command(self) -> list[str]:

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from itertools import takewhile
 from pathlib import Path
 from random import Random
@@ -19,7 +20,8 @@ from unittest.mock import patch
 
 import zlb
 from tests.modes.kernels.player import load_puzzle, try_call
-from tests.modes.kernels.whole_searches import WholeSearch
+from tests.modes.kernels.whole_searcher import is_ranking
+from tests.modes.kernels.whole_searches import RANKED, WholeSearch
 from zlb.core.work import Searched
 from zlb.protocols.search.worker.device_fit import FitPhase
 from zlb.protocols.search.worker.device_slots import DeviceSlots
@@ -88,18 +90,22 @@ def play_whole(seed: int, folder: Path, is_faulty: bool) -> dict:
     drawn = WholeSearch(seed, is_long=False).kernel
     puzzle = load_puzzle(drawn, folder)
     check = puzzle.checker(drawn.params)
+    call = partial(puzzle.function, **drawn.params)
     start, _ = rng.choice(drawn.spans)
     results = ((n, try_call(check, n)) for n in range(start, min(start + INTEGERS, 2**63)))
     valid = dict(takewhile(lambda pair: not isinstance(pair[1], type), results))
     hits = [(n, digest) for n, digest in valid.items() if digest is not None]
     numbers = range(start, start + max(len(valid), 1))
-    until = rng.choice(["all", "all", "lowest", 3]) if valid else "all"
+    until = rng.choice(["all", "all", "lowest", 3, *RANKED]) if valid else "all"
+    if until in RANKED and any(call(n) != int(call(n)) for n, _ in hits):
+        until = "all"
     hash_on = rng.choice(["gpu", "all", None])
 
     def search(*endpoints: str) -> list[tuple[int, bytes]]:
         with zlb.Grid(*endpoints, project=False) as grid:
             searching = grid.options(timeout=TIMEOUT_S)
-            return sorted(searching.search(puzzle, numbers, until=until, hash_on=hash_on, **drawn.params))
+            job = searching.search(puzzle, numbers, until=until, hash_on=hash_on, **drawn.params)
+            return list(job) if until in RANKED else sorted(job)
 
     with preferring_gpus() as watch, collecting_warnings() as said:
         if hash_on:
@@ -109,6 +115,8 @@ def play_whole(seed: int, folder: Path, is_faulty: bool) -> dict:
                 found = try_call(search, endpoint)
     if not valid:
         is_right = found is zlb.JobFailed
+    elif until in RANKED:
+        is_right = isinstance(found, list) and is_ranking(until, found, hits)
     elif until == 3:
         is_right = isinstance(found, list) and set(found) <= set(hits) and len(found) == min(3, len(hits))
     else:

@@ -14,7 +14,14 @@ from tests.compat.releases import PREVIOUS
 from tests.modes.engines.clusters import CLUSTERS
 from tests.modes.grids import Machine, Server, Shape, join_grid, make_desk
 from tests.modes.installation import Unavailable
-from tests.modes.kernels.whole_searches import ENDLESS, ODD_MACHINE, SLOW_BEGINS, Expected, WholeSearch
+from tests.modes.kernels.whole_searches import (
+    ENDLESS,
+    ODD_MACHINE,
+    RANKED,
+    SLOW_BEGINS,
+    Expected,
+    WholeSearch,
+)
 from tests.modes.machines import Lab
 from tests.modes.outcomes import Difference
 from tests.modes.processes import Process, Stuck, Terminal
@@ -168,12 +175,25 @@ def _read_events(ended: Process) -> tuple[list[dict], list[str]]:
     return events, [line for line in lines if not line.startswith("{")]
 
 
+def is_ranking(until: str, reported: list[tuple], true_hits: list[tuple]) -> bool:
+    """Digests of one length compare as their results do."""
+    records = []
+    for n, digest in true_hits:
+        if not records or digest > records[-1][1]:
+            records.append((n, digest))
+    if until == "records":
+        return reported == records
+    ranks = [(digest, -n) for n, digest in reported]
+    return ranks == sorted(set(ranks)) and set(reported) <= set(true_hits) and reported[-1:] == records[-1:]
+
+
 def judge_hits(expected: Expected, until: str, is_command: bool, ended: Process) -> Iterator[Difference]:
     said = ended.stderr
     events, other_lines = _read_events(ended)
     if other_lines:
         yield Difference("stdout", "only JSON", other_lines, said=said)
-    hits = sorted((int(event["n"]), event["digest"]) for event in events if event["event"] == "hit")
+    reported = [(int(event["n"]), event["digest"]) for event in events if event["event"] == "hit"]
+    hits = sorted(reported)
     true_hits = sorted(expected.hits.items())
     code = 0
     if expected.failing:
@@ -187,6 +207,8 @@ def judge_hits(expected: Expected, until: str, is_command: bool, ended: Process)
         yield Difference("exit code", code, ended.code, said=said)
     if expected.failing:
         are_right = set(hits) <= set(true_hits)
+    elif until in RANKED:
+        are_right = is_ranking(until, reported, true_hits)
     elif until == "first":
         are_right = set(hits) <= set(true_hits) and len(hits) == len(true_hits[:1])
     else:

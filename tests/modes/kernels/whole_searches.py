@@ -19,6 +19,7 @@ from zlb.kernels.state.carried_state import find_carried_state
 WHOLE = "whole"
 WHOLE_PERIOD = 50
 """One seed in so many is also played as a whole search; with `--having whole`, each is, and only as that."""
+RANKED = "best", "records"
 SPANS_MAX = 6
 """A Python client runs one search for each."""
 RESULT_END = 2**63
@@ -103,7 +104,7 @@ class WholeSearch:
         "local", "peers", "peers", "volunteers", "dask", "dask", "peers", "volunteers", "ray", rate=0.8
     )
     client: str = choice("command", "script", "module", rate=0.6)
-    until: str = choice("all", "lowest", "first", rate=0.25)
+    until: str = choice("all", "lowest", "first", *RANKED, rate=0.4)
     fault: str = choice("", "peer killed", "resumed", "old peer", "old peer", *FAULTY_LINES, rate=0.8)
     is_verified: bool = flag(0.25)
     keeps_failures: bool = flag(0.15)
@@ -141,6 +142,8 @@ class WholeSearch:
         if self.fault == "peer killed" and (self.place not in ("peers", "dask") or self.is_verified):
             return False
         if self.is_verified and self.place not in ("peers", "volunteers"):
+            return False
+        if self.is_long and self.until in RANKED and self.client != "command":  # that makes two searches
             return False
         if self.is_slow and (self.place, self.until, self.fault, self.verify) != ("peers", "all", "", None):
             return False
@@ -184,10 +187,12 @@ class WholeSearch:
 
     @cached_property
     def expected(self) -> Expected:
-        digests = _call_plainly(self.kernel, [n for span in self.kernel.spans for n in range(*span)])
+        numbers = [n for span in self.kernel.spans for n in range(*span)]
+        digests = _call_plainly(self.kernel, numbers, self.until in RANKED)
         searched = sorted(n for n, digest in digests.items() if self.keeps_failures or digest is not None)
         runs = [list(run) for _, run in groupby(enumerate(searched), lambda pair: pair[1] - pair[0])]
-        longest = sorted(runs, key=len)[-SPANS_MAX:]
+        ranks_each_span = self.until in RANKED and self.client != "command"
+        longest = sorted(runs, key=len)[-1 if ranks_each_span else -SPANS_MAX :]
         spans = sorted((run[0][1], run[-1][1] + 1) for run in longest)
         if not spans:  # it raises at every integer
             return replace(self, keeps_failures=True).expected
@@ -252,21 +257,23 @@ def _needs_order(source: str) -> bool:
         return bool(find_carried_state(names["puzzle"], "puzzle".__eq__))
 
 
-def _call_plainly(kernel: DrawnKernel, numbers: list[int]) -> dict[int, str | None]:
+def _call_plainly(kernel: DrawnKernel, numbers: list[int], is_ranked: bool = False) -> dict[int, str | None]:
     """Return each integer's digest: empty if it is no hit, and None if it must fail the search."""
     names = {"__name__": "puzzle"}
     exec(kernel.source, names)
     function = partial(names["puzzle"].function, **kernel.params)
     with warnings.catch_warnings(action="ignore"):  # NumPy's, of integers that wrap
-        return {n: _find_digest(function, n) for n in numbers}
+        return {n: _find_digest(function, n, is_ranked) for n in numbers}
 
 
-def _find_digest(function: Callable[[int], object], n: int) -> str | None:
+def _find_digest(function: Callable[[int], object], n: int, is_ranked: bool) -> str | None:
     try:
         value = function(n)
         if not value:
             return ""
         number = int(value)
     except Exception:  # noqa: BLE001 - generated code may raise anything
+        return None
+    if is_ranked and number != value:
         return None
     return f"{number:016x}" if value > 0 and number < RESULT_END else None
