@@ -10,12 +10,10 @@ import numpy as np
 import pytest
 
 import zlb
-from tests.kernels.test_function_browsers import NODE
-from tests.kernels.test_function_gpus import device  # noqa: F401 - a fixture
 from tests.modes.kernels import browsers, gpus
 from tests.modes.kernels.candidates import KINDS, DrawnCandidates, draw_candidates
 from tests.modes.kernels.player import count_python_calls, review_at_once
-from tests.support.node_tab import NodeTab
+from tests.support.node_tab import NODE, NodeTab
 from zlb.drivers.devices.kernel_search import DeviceKernelSearch
 from zlb.kernels import KernelError, long_integers
 from zlb.kernels.candidates import PARAMETER, read_candidates
@@ -98,7 +96,7 @@ def test_compiled_code_has_the_order_of_product(drawn, tmp_path, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("drawn", CASES[1:])
-def test_a_gpu_has_the_order_of_product(drawn, device, tmp_path, monkeypatch):  # noqa: F811
+def test_a_gpu_has_the_order_of_product(drawn, device, tmp_path, monkeypatch):
     gpus.improve_at_once(monkeypatch.setattr)
     kernel, params, digests = load(drawn, tmp_path)
     require_compiled(gpus.PatientSearch(DeviceKernelSearch(kernel, params, device)), digests)
@@ -180,6 +178,7 @@ def test_a_long_computation_is_named_by_its_arguments(monkeypatch, caplog):
         (triple, f"ranges:0:2:1,{-(2**64) - 1}:0:{2**63}", {}, r"from -2\*\*64"),
         (triple, "ranges:0:2:0,0:2:1", {}, "neither a mask nor ranges"),
         (triple, "lists:0:2:1,0:2:1", {}, "neither a mask nor ranges"),
+        (last_two, None, {"zlb.candidates.2": ""}, "has no parameter 'zlb.candidates.2'"),
         (triple, 5, {}, "must be text"),
         (triple, "str:?d", {}, "must be str"),
         (text, "bytes:?d", {}, "must be bytes"),

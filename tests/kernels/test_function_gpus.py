@@ -2,10 +2,7 @@
 
 import hashlib
 import math
-import os
 import re
-from contextlib import closing
-from unittest.mock import patch
 
 import numpy as np
 import pytest
@@ -15,7 +12,6 @@ from tests.kernels.test_ranking import list_records
 from tests.modes.kernels import gpus
 from tests.modes.kernels.player import count_python_calls
 from tests.modes.kernels.programs import draw_kernel
-from tests.support.cuda import StandIn, find_lack, find_real_gpu
 from tests.support.waiting import wait_until
 from zlb.core.work import Bar, Searched
 from zlb.drivers.devices.kernel_search import DeviceKernelSearch
@@ -29,17 +25,6 @@ from zlb.kernels.targets.gpus import make_nvidia_target
 pytestmark = pytest.mark.slow
 TARGET = make_nvidia_target(86)
 TABLE = np.array([3, -70000, 2**40, 11], np.int64)
-
-
-@pytest.fixture(scope="module")
-def device(tmp_path_factory, kernel_dir):
-    if lack := find_lack():
-        pytest.skip(f"needs {lack}")
-    variables = {}
-    if find_real_gpu() is None:
-        variables = StandIn(tmp_path_factory.mktemp("cuda"), kernel_dir / "stand-in").variables
-    with patch.dict(os.environ, variables), closing(gpus.open_device()) as device:
-        yield device
 
 
 def search(device, function, integers, hits_max=10**6):

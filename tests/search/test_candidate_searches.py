@@ -42,6 +42,11 @@ def palindrome(word: str) -> bool:
 
 
 @zlb.kernel
+def weighted(a: int, b: int) -> int:
+    return (a * 7 + b * b) % 23
+
+
+@zlb.kernel
 def masked(n: int, mask: int) -> bool:
     return n & mask == mask
 
@@ -86,6 +91,12 @@ def test_hits_have_their_word_and_a_checkpoint_refuses_another_mask(grid, tmp_pa
     assert [(hit.n, hit.word, str(hit)) for hit in job.result()] == [(22, "2-2", "2-2"), (33, "3-3", "3-3")]
     with pytest.raises(ValueError, match="another search"):
         grid.search(palindrome, mask="?d+?d", until="all", checkpoint=tmp_path / "saved")
+
+
+@slow
+def test_the_best_hit_has_its_tuple(grid):
+    (hit,) = grid.search(weighted, AXES[:2], until="best").result()
+    assert hit.args == max(product(*AXES[:2]), key=lambda pair: weighted(*pair))
 
 
 @slow

@@ -58,7 +58,10 @@ class DeviceKernelSearch:
 
         with self._translating:
             search = self._search = self._search or GpuSearch(
-                (kernel if bar is None else kernel.rank()).for_search(self._params), kernel.read(self._params), info.target, self._ask
+                (kernel if bar is None else kernel.rank()).for_search(self._params),
+                kernel.read(self._params),
+                info.target,
+                self._ask,
             )
         try:
             if start == stop:
