@@ -85,9 +85,24 @@ def test_ranges_go_to_the_first_parameters(kernel, ranges, described):
 @pytest.mark.parametrize("ranges", [(), PLAIN[:1]])
 def test_too_few_ranges_get_both_spellings(ranges):
     with pytest.raises(
-        KernelError, match="parameter b: write --param b=VALUE .* or --range A:B --range A:B to"
+        KernelError, match=r"parameter b: write --param b=VALUE .* or --range A:B --range A:B to"
     ):
         assign_ranges(pair, {}, ranges)
+
+
+def test_the_first_parameter_without_a_range_is_named():
+    def triple(a: int, b: int, c: int) -> bool:
+        return a == b + c
+
+    with pytest.raises(KernelError, match="needs the parameter c"):
+        assign_ranges(zlb.kernel(triple), {}, PLAIN)
+
+
+def test_a_kernel_of_words_gets_no_ranges():
+    def longer(word: str, size: int) -> bool:
+        return len(word) > size
+
+    assert assign_ranges(zlb.kernel(longer), {}, PLAIN) == ({}, list(PLAIN))
 
 
 @pytest.mark.parametrize("kernel", [with_default, load_kernel("md5")])

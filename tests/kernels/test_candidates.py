@@ -119,7 +119,7 @@ def last_two(a: int, b: int, c: int) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("lengths", [(2**21, 2**21, 2**21), (1_000_003, 999, 70_001)])
+@pytest.mark.parametrize("lengths", [(2**21, 2**21, 2**21), (1_000_003, 999, 70_001), (3, 1, 43)])
 def test_the_last_indices_of_a_large_product_are_exact(lengths):
     kernel, size = zlb.kernel(last_two), math.prod(lengths)
     ranges = [range(-length, 0) for length in lengths]
@@ -143,12 +143,29 @@ def test_a_parameter_may_have_a_range_in_one_search_and_a_value_in_the_next():
         assert list(found.hits) == [(0, (40).to_bytes(8))]
 
 
+def ends_in_tilde(word: str) -> bool:
+    return word.encode()[-1] > ord("9")
+
+
+@pytest.mark.slow
+def test_compiled_code_knows_the_characters_after_the_last_set():
+    kernel = zlb.kernel(ends_in_tilde)
+    require_compiled(kernel.prepare(add_mask(kernel, {"mask": "?d~"})), [(1).to_bytes(8)] * 10)
+
+
+@pytest.mark.slow
+def test_a_sweep_over_a_parameter_shares_its_code():
+    kernel = zlb.kernel(triple)
+    searches = [kernel.prepare(add_ranges(kernel, {"c": c}, [range(3, 4), range(1)])) for c in (1, 2)]
+    assert [search._choice._plan.variables for search in searches] == [(), (0,)]
+
+
 def test_an_exception_names_the_arguments():
     kernel = zlb.kernel(triple)
-    with pytest.raises(ZeroDivisionError, match="with a = -2, b = -2$"):
+    with pytest.raises(ZeroDivisionError, match=r"with a = -2, b = -2$"):
         kernel.checker(add_ranges(kernel, {}, [range(-3, 0)] * 2))(4)
     kernel = zlb.kernel(text)
-    with pytest.raises(ValueError, match="with word = '1b'$"):
+    with pytest.raises(ValueError, match=r"with word = '1b'$"):
         kernel.checker(add_mask(kernel, {"mask": "?d?l"}))(27)
 
 

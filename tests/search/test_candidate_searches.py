@@ -9,7 +9,11 @@ import pytest
 
 import zlb
 from tests.support.processes import read_hint
+from tests.support.waiting import wait_until
+from zlb.kernels import long_integers
 from zlb.kernels.candidates import PARAMETER
+from zlb.kernels.function_kernel import FunctionChecker
+from zlb.kernels.python_turns import python_turn
 from zlb.web.job_goal import read_goal
 from zlb.wire import values
 
@@ -18,10 +22,10 @@ AXES = [range(-6, 7), range(9, -9, -2), range(5)]
 TUPLES = [(n, one) for n, one in enumerate(product(*AXES)) if sum(x**3 for x in one) == 29]
 RANGES = "--range", "-6:7", "--range", "9:-9:-2", "--range", ":5"
 SOURCE = """\
-import os, zlb
+import os, pathlib, zlb
 @zlb.kernel
 def cubes(a: int, b: int, c: int, wanted: int = 29):
-    if a == 2 and os.path.exists({fault!r}):
+    if os.path.exists({fault!r}) and a == int(pathlib.Path({fault!r}).read_text()):
         raise OSError("as planned")
     return a**3 + b**3 + c**3 == wanted
 @zlb.kernel
@@ -100,6 +104,23 @@ def test_the_best_hit_has_its_tuple(grid):
 
 
 @slow
+def test_a_long_confirmation_is_named_by_its_arguments(grid, monkeypatch, caplog):
+    confirm = FunctionChecker.confirm
+
+    def confirm_slowly(checker, numbers, digests):
+        caplog.clear()
+        with python_turn:
+            next(iter(numbers))
+            wait_until(lambda: caplog.records)
+        return confirm(checker, numbers, digests)
+
+    monkeypatch.setattr(FunctionChecker, "confirm", confirm_slowly)
+    monkeypatch.setattr(long_integers, "LONG_S", 0)
+    assert grid.search(weighted, [range(4, 5), range(-1, 0)]).result()
+    assert "has not returned for a = 4, b = -1 after" in caplog.text
+
+
+@slow
 def test_a_kernel_keeps_its_own_parameter_named_mask(grid):
     assert [hit.word for hit in grid.search(masked, range(16), mask=13, until="all").result()] == ["13", "15"]
 
@@ -163,12 +184,14 @@ def test_the_dashboard_shows_candidates_and_survives_invalid_ones():
 
 @slow
 def test_the_command_continues_a_failed_search_of_tuples(submit, zlb, file):
-    (file.parent / "fault").touch()
+    (file.parent / "fault").write_text("2")
     failed = submit(f"--algo={file}:cubes", *RANGES, "--param=wanted=29", "--all", "--local=1", "--chunk=45")
     assert failed.code == 6 and "line 5, with a = 2, b = 9, c = 0)" in failed.err
+    (file.parent / "fault").write_text("4")
+    again = zlb(*read_hint(failed.err)[0])
     (file.parent / "fault").unlink()
-    (words,) = read_hint(failed.err)
-    assert sorted((failed.out + zlb(*words).out).splitlines()) == sorted(list_lines(TUPLES))
+    last = zlb(*read_hint(again.err)[0])
+    assert sorted((failed.out + again.out + last.out).splitlines()) == sorted(list_lines(TUPLES))
 
 
 @slow
@@ -182,7 +205,7 @@ def test_the_command_searches_a_part_of_a_mask(submit, file):
 @pytest.mark.nightly
 def test_a_detached_search_shows_its_tuples_without_the_kernel(cluster, file):
     cluster.peer()
-    (file.parent / "fault").touch()
+    (file.parent / "fault").write_text("2")
     job = cluster.submit(f"--algo={file}:cubes", *RANGES, "--all")
     file.unlink()
     assert "with a = 2, b = 9, c = 0)" in cluster("wait", job).err

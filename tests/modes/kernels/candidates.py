@@ -17,7 +17,7 @@ ASCII_SETS = {
     "?h": "0123456789abcdef",
     "?s": " " + string.punctuation,
     "?1": "zA0_",
-    "?2": "21",
+    "?2": "0213",
     "??": "?",
     "-": "-",
     "\\x00": "\0",
@@ -40,7 +40,7 @@ class DrawnCandidates:
 
     @property
     def mask(self) -> str:
-        definitions = "zA0_,21," if "?1" in self.tokens else ""
+        definitions = "zA0_,0213," if "?1" in self.tokens else ""
         return definitions + "".join(self.tokens)
 
     @property
