@@ -21,11 +21,12 @@ slow = pytest.mark.slow
 AXES = [range(-6, 7), range(9, -9, -2), range(5)]
 TUPLES = [(n, one) for n, one in enumerate(product(*AXES)) if sum(x**3 for x in one) == 29]
 RANGES = "--range", "-6:7", "--range", "9:-9:-2", "--range", ":5"
+CONTINUED = "--range=1:585", f"--param={PARAMETER}=ranges:-6:7:1,9:-9:-2,0:5:1"
 SOURCE = """\
-import os, pathlib, zlb
+import os, zlb
 @zlb.kernel
 def cubes(a: int, b: int, c: int, wanted: int = 29):
-    if os.path.exists({fault!r}) and a == int(pathlib.Path({fault!r}).read_text()):
+    if a == 2 and os.path.exists({fault!r}):
         raise OSError("as planned")
     return a**3 + b**3 + c**3 == wanted
 @zlb.kernel
@@ -183,15 +184,14 @@ def test_the_dashboard_shows_candidates_and_survives_invalid_ones():
 
 
 @slow
-def test_the_command_continues_a_failed_search_of_tuples(submit, zlb, file):
-    (file.parent / "fault").write_text("2")
-    failed = submit(f"--algo={file}:cubes", *RANGES, "--param=wanted=29", "--all", "--local=1", "--chunk=45")
+@pytest.mark.parametrize("ranges", [RANGES, pytest.param(CONTINUED, marks=pytest.mark.nightly)])
+def test_the_command_continues_a_failed_search_of_tuples(submit, zlb, file, ranges):
+    (file.parent / "fault").touch()
+    failed = submit(f"--algo={file}:cubes", *ranges, "--param=wanted=29", "--all", "--local=1", "--chunk=45")
     assert failed.code == 6 and "line 5, with a = 2, b = 9, c = 0)" in failed.err
-    (file.parent / "fault").write_text("4")
-    again = zlb(*read_hint(failed.err)[0])
     (file.parent / "fault").unlink()
-    last = zlb(*read_hint(again.err)[0])
-    assert sorted((failed.out + again.out + last.out).splitlines()) == sorted(list_lines(TUPLES))
+    (words,) = read_hint(failed.err)
+    assert sorted((failed.out + zlb(*words).out).splitlines()) == sorted(list_lines(TUPLES))
 
 
 @slow
@@ -205,7 +205,7 @@ def test_the_command_searches_a_part_of_a_mask(submit, file):
 @pytest.mark.nightly
 def test_a_detached_search_shows_its_tuples_without_the_kernel(cluster, file):
     cluster.peer()
-    (file.parent / "fault").write_text("2")
+    (file.parent / "fault").touch()
     job = cluster.submit(f"--algo={file}:cubes", *RANGES, "--all")
     file.unlink()
     assert "with a = 2, b = 9, c = 0)" in cluster("wait", job).err
