@@ -14,8 +14,7 @@ import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
-from zlb.kernels.hashes.puzzles.encoding import read_encoding
-from zlb.kernels.hashes.puzzles.masks import MASK_MARK, spell_mask
+from zlb.kernels.functions.standard_modules import standard_imports
 from zlb.kernels.interface import KernelError
 
 PARAMETER = "zlb.candidates.1"
@@ -37,6 +36,10 @@ class MaskWords:
 
     def __init__(self, mask: str, kind: type) -> None:
         """`mask` is spelled as in a job. Raise `KernelError`."""
+        with standard_imports():  # late, because every worker loads this module, and few need msgspec
+            from zlb.kernels.hashes.puzzles.encoding import read_encoding
+            from zlb.kernels.hashes.puzzles.masks import MASK_MARK, spell_mask
+
         self.kind = kind
         self.encoding = read_encoding(MASK_MARK + mask)
         self.size = self.encoding.count_words()

@@ -84,9 +84,8 @@ def describe_resumption(
         return "with this many hits, the search can only be continued if it has a --checkpoint"
     else:
         changes["range"] = spell_ranges(ctx.params["state_dir"], job.id, remaining)
-        if isinstance(
-            tuples := recall_candidates(job.kernel, job.params), RangeTuples
-        ):  # `--range` now has indices
+        tuples = recall_candidates(job.kernel, job.params)
+        if isinstance(tuples, RangeTuples):  # with this parameter, `--range` selects indices
             given = [f"{one.name}={one.text}" for one in ctx.params["param"] if one.name != PARAMETER]
             changes["param"] = [*given, f"{PARAMETER}={tuples.text}"]
         if is_new_job:

@@ -56,12 +56,10 @@ class DeviceKernelSearch:
         with standard_imports():
             from zlb.kernels.functions.gpu.search import GpuSearch, NotReady, Unfit
 
+        kernel = kernel.for_search(self._params)
         with self._translating:
             search = self._search = self._search or GpuSearch(
-                (kernel if bar is None else kernel.rank()).for_search(self._params),
-                kernel.read(self._params),
-                info.target,
-                self._ask,
+                kernel if bar is None else kernel.rank(), kernel.read(self._params), info.target, self._ask
             )
         try:
             if start == stop:
