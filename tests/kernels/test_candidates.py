@@ -3,6 +3,8 @@
 import logging
 import math
 import runpy
+import subprocess
+import sys
 import time
 from contextlib import closing
 
@@ -31,6 +33,7 @@ FIXED = {
     "bytes": DrawnCandidates("bytes", tokens=("\\xff", "?d", "?s", "\\x00")),
 }
 MORE = [draw_candidates(seed, KINDS[seed % 3], 10 ** (2 + seed % 2)) for seed in range(30)]
+MORE.append(DrawnCandidates("str", tokens=("-",) * 40 + ("?d",) + ("é",) * 20 + ("?l",) + ("-",) * 9))
 CASES = [*FIXED.values(), *(pytest.param(drawn, marks=pytest.mark.nightly) for drawn in MORE)]
 
 
@@ -158,6 +161,12 @@ def test_a_sweep_over_a_parameter_shares_its_code():
     kernel = zlb.kernel(triple)
     searches = [kernel.prepare(add_ranges(kernel, {"c": c}, [range(3, 4), range(1)])) for c in (1, 2)]
     assert [search._choice._plan.variables for search in searches] == [(), (0,)]
+
+
+def test_a_worker_with_only_the_standard_library_can_read_a_mask():
+    check = f"zlb.kernel(f).checker({{{PARAMETER!r}: 'str:?d?d'}})"
+    program = f"import sys, zlb\ndef f(word: str): return int(word)\nprint({check}(42)[-1], 'msgspec' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "42 False\n"
 
 
 def test_an_exception_names_the_arguments():

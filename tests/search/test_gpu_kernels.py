@@ -46,6 +46,16 @@ def test_two_gpus_and_the_cpu_share_a_search(stand_in, write, submit):
     assert set(stand_in.list_launches()) == {0, 1}
 
 
+@pytest.mark.nightly
+def test_a_gpu_searches_the_words_of_a_mask(gpu, write, submit):
+    source = (
+        "import zlb\n@zlb.kernel\ndef puzzle(word: bytes):\n    return word[0] == 50 and word[-2:] == b'77'\n"
+    )
+    answer = submit(write(source), *RANGES, f"--mask={'?d' * 14}", "--hash-on=gpu", "--all")
+    words = sorted(line.split()[2] for line in answer.out.splitlines())
+    assert words == [str(n) for n in LATE if n % 100 == 77] and "instead" not in answer.err
+
+
 def test_a_program_finds_the_lowest_hit_without_loading_the_driver(gpu, write, environment, tmp_path):
     program = f"""{PUZZLE}
 with zlb.Grid() as grid:

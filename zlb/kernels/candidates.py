@@ -14,7 +14,7 @@ import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
-from zlb.kernels.functions.standard_modules import standard_imports
+from zlb.kernels.hashes.puzzles.masks import read_mask, spell_candidate, spell_mask
 from zlb.kernels.interface import KernelError
 
 PARAMETER = "zlb.candidates.1"
@@ -28,47 +28,60 @@ BOUND_MAX = 2**64
 _RANGE = re.compile(r"(-?[0-9]{1,20}):(-?[0-9]{1,20}):(-?[1-9][0-9]{0,19})")
 
 
-class MaskWords:
-    """The words of a mask, as `str` or `bytes`. They have the indices that they have in a hash search."""
+class _Product:
+    """The tuples with one item of each factor, numbered so that the last item changes fastest."""
+
+    def __init__(self, factors: Sequence[Sequence[int]], lengths: list[int], title: str) -> None:
+        self.title = title
+        self.lengths = lengths
+        self.size = math.prod(lengths)
+        if self.size > INDICES_MAX:
+            raise KernelError(f"{title} are more than 2**63, the most that a kernel can search")
+        weights = [math.prod(lengths[at + 1 :]) for at in range(len(lengths))]
+        self._places = list(zip(factors, weights, lengths, strict=True))
+
+    def _list_items(self, n: int) -> list[int]:
+        return [factor[n // weight % length] for factor, weight, length in self._places]
+
+
+class MaskWords(_Product):
+    """The words of a mask, as `str` or `bytes`. They have the indices that they have in a hash search.
+
+    This does not use `Encoding`, because a worker with another version of Python may lack msgspec.
+    """
 
     arity = 1
     unit = "word"
 
     def __init__(self, mask: str, kind: type) -> None:
         """`mask` is spelled as in a job. Raise `KernelError`."""
-        with standard_imports():  # late, because every worker loads this module, and few need msgspec
-            from zlb.kernels.hashes.puzzles.encoding import read_encoding
-            from zlb.kernels.hashes.puzzles.masks import MASK_MARK, spell_mask
-
         self.kind = kind
-        self.encoding = read_encoding(MASK_MARK + mask)
-        self.size = self.encoding.count_words()
+        self.sets = read_mask(mask)
         self.text = f"{kind.__name__}:{mask}"
-        self.title = f"the words of {spell_mask(mask)}"
-        _require_size(self)
+        super().__init__(self.sets, list(map(len, self.sets)), f"the words of {spell_mask(mask)}")
         if kind is str and not self._is_text():
             raise KernelError(
                 f"not all of {self.title} are UTF-8 with sets of ASCII characters: annotate the word as bytes"
             )
 
     def list_arguments(self, n: int) -> tuple[str | bytes]:
-        word = self.encoding.encode(n)
+        word = bytes(self._list_items(n))
         return (word.decode(),) if self.kind is str else (word,)
 
     def spell(self, n: int) -> str:
-        return str(self.encoding.spell(n))
+        return spell_candidate(bytes(self._list_items(n)))
 
     def _is_text(self) -> bool:
         """If only ASCII characters vary, one word stands for all."""
         try:
-            self.encoding.encode(0).decode()
+            self.list_arguments(0)
         except UnicodeDecodeError:
             return False
-        return all(digits.isascii() for digits in self.encoding.places if len(digits) > 1)
+        return all(choices.isascii() for choices in self.sets if len(choices) > 1)
 
 
-class RangeTuples:
-    """The tuples with one integer of each range. The last integer changes fastest."""
+class RangeTuples(_Product):
+    """The tuples with one integer of each range."""
 
     unit = "tuple"
 
@@ -82,17 +95,13 @@ class RangeTuples:
             if not axis:
                 raise KernelError(f"{axis} is empty, so there is nothing to search")
         self.ranges = tuple(ranges)
-        self.lengths = [axis.index(axis[-1]) + 1 for axis in ranges]  # `len` ends below 2**63
         self.arity = len(ranges)
-        self.size = math.prod(self.lengths)
         self.text = f"{RANGES}:" + ",".join(f"{axis.start}:{axis.stop}:{axis.step}" for axis in ranges)
-        self.title = "the tuples of " + " x ".join(map(str, ranges))
-        _require_size(self)
-        weights = [math.prod(self.lengths[at + 1 :]) for at in range(self.arity)]
-        self._places = list(zip(self.ranges, weights, self.lengths, strict=True))
+        lengths = [axis.index(axis[-1]) + 1 for axis in ranges]  # `len` ends below 2**63
+        super().__init__(ranges, lengths, "the tuples of " + " x ".join(map(str, ranges)))
 
     def list_arguments(self, n: int) -> tuple[int, ...]:
-        return tuple([axis[n // weight % length] for axis, weight, length in self._places])
+        return tuple(self._list_items(n))
 
     def spell(self, n: int) -> str:
         return str(self.list_arguments(n))
@@ -120,8 +129,3 @@ def _read_text(text: str) -> Candidates:
     if kind != RANGES or not all(matches):
         raise KernelError(f"{PARAMETER} describes neither a mask nor ranges")
     return RangeTuples([range(*map(int, found.groups())) for found in matches if found])
-
-
-def _require_size(candidates: Candidates) -> None:
-    if candidates.size > INDICES_MAX:
-        raise KernelError(f"{candidates.title} are more than 2**63, the most that a kernel can search")

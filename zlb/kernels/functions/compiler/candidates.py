@@ -5,8 +5,6 @@ Each argument has its exact interval or set of characters, so the kernel needs f
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from zlb.kernels.candidates import Candidates, MaskWords, RangeTuples
 from zlb.kernels.functions.compiler import division, integers
 from zlb.kernels.functions.compiler.flow import Flow
@@ -24,7 +22,7 @@ def list_arguments(flow: Flow, candidates: Candidates | None, index: Value) -> l
 
 def _make_integers(flow: Flow, tuples: RangeTuples, index: Value) -> list[Value]:
     arguments = []
-    for axis, digit in zip(tuples.ranges, _split(flow, index, tuples.lengths, tuples.size), strict=True):
+    for axis, digit in zip(tuples.ranges, _split(flow, index, tuples), strict=True):
         offset = integers.compute(flow, "mul", digit, make_int(axis.step))
         arguments.append(integers.compute(flow, "add", offset, make_int(axis.start)))
     return arguments
@@ -32,11 +30,9 @@ def _make_integers(flow: Flow, tuples: RangeTuples, index: Value) -> list[Value]
 
 def _make_word(flow: Flow, mask: MaskWords, index: Value) -> Value:
     flow.require_text()
-    sets, ending = mask.encoding.places[::-1], mask.encoding.ending
-    digits = _split(flow, index, list(map(len, sets)), mask.size)
-    codes = [_choose_byte(flow, choices, digit) for choices, digit in zip(sets, digits, strict=True)]
-    codes += map(str, ending)
-    possible = mask_codes(b"".join([*sets, ending]))
+    digits = _split(flow, index, mask)
+    codes = [_choose_byte(flow, choices, digit) for choices, digit in zip(mask.sets, digits, strict=True)]
+    possible = mask_codes(b"".join(mask.sets))
     return strings.build(flow, mask.kind, make_int(len(codes)), words.pack(flow, codes), possible)
 
 
@@ -47,11 +43,12 @@ def _choose_byte(flow: Flow, choices: bytes, digit: Value) -> str:
     return words.read_byte(flow, strings.read_row(make_text(choices)), place)
 
 
-def _split(flow: Flow, index: Value, bases: Sequence[int], size: int) -> list[Value]:
+def _split(flow: Flow, index: Value, candidates: Candidates) -> list[Value]:
     """Return the digits of the index, the most significant first.
 
     Idle lanes and a device's trials go beyond the last index. They get a valid candidate, so the intervals hold.
     """
+    bases, size = candidates.lengths, candidates.size
     rest = integers.combine_bits(flow, "and", index, make_int(2 ** (size - 1).bit_length() - 1))
     digits = []
     for base in reversed(bases[1:]):

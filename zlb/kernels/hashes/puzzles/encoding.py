@@ -13,7 +13,7 @@ from types import MappingProxyType
 from msgspec import Struct
 from msgspec.structs import replace
 
-from zlb.kernels.hashes.puzzles.masks import MASK_MARK, describe_foreign_mask, read_mask
+from zlb.kernels.hashes.puzzles.masks import MASK_MARK, describe_foreign_mask, read_mask, spell_candidate
 from zlb.kernels.interface import KernelError
 
 INTEGERS = 2**64
@@ -109,14 +109,11 @@ class Encoding(Struct, frozen=True):
         return b"%d" if self.base == 10 else b"%x"
 
     def spell(self, n: int) -> str | None:
-        """Return a candidate as users see it, or None if it is just the number. A mask's `?b` may need hex digits."""
+        """Return a candidate as users see it, or None if it is just the number."""
         if not self.is_padded_text:
             return None
         candidate = self.encode(n)
-        text = candidate.decode(errors="surrogateescape")
-        if self.places and (not text.isprintable() or text.startswith("$HEX[")):
-            return f"$HEX[{candidate.hex()}]"
-        return text
+        return spell_candidate(candidate) if self.places else candidate.decode(errors="surrogateescape")
 
     def spell_number(self, n: int) -> str:
         """Return a candidate for which `spell` has no text."""

@@ -44,6 +44,12 @@ def spell_mask(text: str) -> str:
     return _TOKEN.sub(lambda found: "\\" + found[0][1:] if _BYTE.match(found[0]) else found[0], escaped)
 
 
+def spell_candidate(candidate: bytes) -> str:
+    """Return a mask's candidate as users see it. `?b` may need hex digits."""
+    text = candidate.decode(errors="surrogateescape")
+    return text if text.isprintable() and not text.startswith("$HEX[") else f"$HEX[{candidate.hex()}]"
+
+
 def read_mask(text: str) -> list[bytes]:
     """Return the set of each byte of a candidate, from left to right. Raise KernelError for an invalid mask.
 
