@@ -118,3 +118,14 @@ def test_only_a_peer_that_compares_versions_coordinates_a_job_with_one() -> None
     throne.duties.on_beat(0, Beat("new", 1, AT, 1, compares_versions=True))
     throne.settle()
     assert throne.coordinators() == ["new"]
+
+
+def test_only_a_peer_that_ranks_coordinates_a_search_for_the_best() -> None:
+    throne = Throne()
+    throne.beat("old")
+    throne.commit(Submit("j", "", "", "k", b"", ((1, 9),), StopRule.BEST, 0))
+    throne.settle()
+    assert throne.coordinators() == [""]
+    throne.duties.on_beat(0, Beat("new", 1, AT, 1, ranks=True))
+    throne.settle()
+    assert throne.coordinators() == ["new"]

@@ -1,5 +1,6 @@
 """What a coordinator takes over: whose ranges are done, and which hits are known."""
 
+import msgspec
 import pytest
 
 from tests.support.assigned_jobs import J, Office, V, W
@@ -190,3 +191,20 @@ def test_what_a_fast_worker_has_failed_on_is_split_among_the_others():
     ledger.suspect(ledger.lease(NodeId("fast"), 1000, 0))
     leases = [ledger.lease(worker, 10, 0) for worker in (V, W)]
     assert [(lease.span, lease.failed) for lease in leases] == [((0, 10), ("fast",)), ((10, 20), ("fast",))]
+
+
+@pytest.mark.parametrize(("rule", "saved"), [(StopRule.BEST, [7, 28]), (StopRule.RECORDS, [7, 14, 21, 28])])
+def test_a_successor_knows_the_hit_to_beat(rule, saved):
+    office = Office()
+    office.commit(c.AllowReopening())
+    office.begin(rule=rule)
+    search(office, W, 1)
+    save(office)
+    office.report(*office.lease(want=2, sequence=3), sequence=4)
+    save(office)
+    assert list(office.registry.jobs[J].hits) == saved
+    assert msgspec.msgpack.decode(office.registry.snapshot())["format"] == 4
+    view = c.unpack_result(queries.answer(office.registry, c.pack(queries.WatchJob(J, 0)), 0))[1]
+    assert msgspec.convert(view, queries.JobView).line.best == (28, b"\x1c")
+    take_over(office)
+    assert office.core.coordinator(J).found.find_floor(31) == 28

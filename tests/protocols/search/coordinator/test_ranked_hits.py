@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from tests.support.coordinators import A, B, emitted, report, request, sent
 from tests.support.link_facts import MEMBER
+from tests.support.workers import Bench
 from zlb.core.config import CoordinatorConfig, Method
 from zlb.core.events import HitEvent, JobSnapshot, JobWarning, WorkerAccused
 from zlb.core.interval_set import IntervalSet
@@ -16,7 +17,7 @@ from zlb.core.work import NO_RANKING, Bar, Hit, Oracle, SearchJob, StopRule, sco
 from zlb.kernels.ranking import Improvements
 from zlb.protocols.search.coordinator.checkpoints import ResumedState
 from zlb.protocols.search.coordinator.coordinator import Coordinator
-from zlb.wire.messages import JobClosed, LeaseReport, TaskTransfer, WireHit, WireInterval
+from zlb.wire.messages import JobClosed, JobSpec, LeaseGrant, LeaseReport, TaskTransfer, WireHit, WireInterval
 
 BEST, RECORDS = StopRule.BEST, StopRule.RECORDS
 
@@ -143,3 +144,20 @@ def test_a_worker_of_an_older_release_gets_no_lease():
     play = Play(BEST, {0: 1}, links=MEMBER._replace(ranks=lambda node: False))
     effects = play.core.on_lease_request(0, A, with_epoch(request()))
     assert sent(effects, JobClosed)[0].reason == f"this peer {NO_RANKING}" and emitted(effects, JobWarning)
+
+
+def test_a_lower_integer_that_is_leased_later_wins_the_tie():
+    play = Play(BEST, dict.fromkeys(range(20), 5))
+    play.lease(A)
+    play.search(B, *play.lease(B))
+    play.do(play.core.on_lost(0, A))
+    play.search(B, *play.lease(B))
+    assert [hit.n for hit in play.announced] == [10, 0]
+
+
+@pytest.mark.parametrize("ranking", ["best", "records"])
+def test_each_lease_has_a_run_of_its_own_with_its_floor(ranking):
+    bench = Bench(spec=JobSpec("k", b"", 0, ranking=ranking))
+    bench.lease(LeaseGrant(0, 2, 1, floor=b"\1\0"), LeaseGrant(2, 2, 2, floor=b"\7"))
+    keeps_all = ranking == "records"
+    assert [run.bar for run in bench.out.values()] == [Bar(256, keeps_all), Bar(7, keeps_all)]

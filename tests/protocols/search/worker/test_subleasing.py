@@ -28,7 +28,7 @@ from zlb.core.errors import ErrorCode
 from zlb.core.ids import NodeId
 from zlb.core.limits import ANCESTORS_MAX, CHILDREN_MAX, MS, SECOND
 from zlb.core.timers import NEVER
-from zlb.core.work import NO_KERNEL_VERSIONS
+from zlb.core.work import NO_KERNEL_VERSIONS, NO_RANKING
 from zlb.wire.messages import (
     ErrorReply,
     JobAdvert,
@@ -510,3 +510,15 @@ def test_claiming_to_be_very_slow_does_not_keep_a_sublease() -> None:
     while it.out:
         it.finish(min(it.out))
     assert stall(it, grant) == 9
+
+
+def test_a_sublease_has_the_floor_of_its_lease_and_goes_to_no_older_peer() -> None:
+    it = bench()
+    job = it.core._jobs[J]
+    job.spec = replace(SPEC, ranking="best")
+    for lease in job.leases.values():
+        lease.floor = b"\7"
+    it.core.subleasing.links = MEMBER._replace(ranks=lambda node: node != K)
+    sent = it.do(it.core.on_subworker(it.now, K, TaskRequest("j", 1, 1, 1, 1.0, False)))
+    assert sent == [(K, JobClosed("j", f"this peer {NO_RANKING}"))]
+    assert [grant.floor for grant in it.ask(L).leases] == [b"\7"]
