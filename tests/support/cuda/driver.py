@@ -319,7 +319,7 @@ def run_kernel(launch, values, groups, rows, group_size, fault):
     addresses = (c_void_p * len(values))(*map(ctypes.addressof, values))
     first, wanted = random.randrange(total), total
     if SETTINGS["kernel_per_s"]:
-        start, stop, _, _, sampled = (int.from_bytes(value, "little") for value in values[-5:])
+        start, stop, _, _, sampled, _ = (int.from_bytes(value, "little") for value in values[-6:])
         if stop - start > WHOLE_LAUNCH_MAX:
             first, wanted = sampled, 1
             time.sleep((stop - start) / SETTINGS["kernel_per_s"])
