@@ -45,6 +45,8 @@ TEXT_IN_NUMBA = ("palindrome", "truncatable", "seeded")
 PARTS = (
     "c",
     "text",
+    "keys",
+    "recursion",
     "hashcat",
     "power",
     "short",
@@ -187,6 +189,8 @@ def main(
     if shutil.which("gcc"):
         measures["c"] = partial(compare_with_c, seconds)
     measures["text"] = partial(compare_with_rivals, own_text_puzzles.TEXT_TRIALS, seconds)
+    measures["keys"] = partial(compare_with_rivals, own_text_puzzles.KEY_TRIALS, seconds)
+    measures["recursion"] = partial(compare_with_rivals, own_text_puzzles.RECURSION_TRIALS, seconds)
     if shutil.which("hashcat"):
         measures["hashcat"] = partial(compare_with_hashcat, seconds)
     if find_spec("gmpy2"):

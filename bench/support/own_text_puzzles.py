@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import hmac
 import json
@@ -131,6 +132,44 @@ def checksum(n: int) -> bool:
 
 
 @zlb.kernel
+def keccak_zeros(n: int) -> bool:
+    return hashlib.new("keccak-256", f"abcdef{n}".encode()).hexdigest().startswith("00000")
+
+
+@zlb.kernel
+def zero_bytes(n: int) -> bool:
+    message = HEADER[:21] + n.to_bytes(32) + TARGET
+    return hashlib.new("keccak-256", message).digest()[12:].count(0) > 3
+
+
+@zlb.kernel
+def pin_sha256(n: int) -> bool:
+    return hashlib.pbkdf2_hmac("sha256", str(n).encode(), b"salt", 1000)[0] == 0
+
+
+@zlb.kernel
+def pin_sha1(n: int) -> bool:
+    key = hashlib.pbkdf2_hmac("sha1", str(n).encode(), b"salt", 1000, 32)
+    return base64.b64encode(key).startswith(b"A")
+
+
+@zlb.kernel
+def pin_sha512(n: int) -> bool:
+    return hashlib.pbkdf2_hmac("sha512", str(n).encode("utf-16-le"), b"salt", 1000)[0] == 0
+
+
+def count_steps(n: int) -> int:
+    if n <= 1:
+        return 0
+    return 1 + count_steps(3 * n + 1 if n % 2 else n // 2)
+
+
+@zlb.kernel
+def recursive_collatz(n: int) -> bool:
+    return count_steps(n) > 400
+
+
+@zlb.kernel
 def wieferich(n: int) -> bool:
     return n > 1 and pow(2, n - 1, n * n) == 1
 
@@ -156,6 +195,12 @@ TEXT_TRIALS = {
     **{one.name: Trial(one) for one in (magic_hash, stretched, signed, has_word, word_in_list)},
     **{one.name: Trial(one) for one in (palindromes, same_digits, seeded, short_json, long_json, checksum)},
 }
+KEY_TRIALS = {
+    "keccak_zeros": Trial(keccak_zeros, built_in=("keccak256", {"prefix": b"abcdef", **LEADING})),
+    **{one.name: Trial(one) for one in (zero_bytes, pin_sha256, pin_sha1, pin_sha512)},
+}
+"""Keccak-256 needs OpenSSL 3.2."""
+RECURSION_TRIALS = {"recursive_collatz": Trial(recursive_collatz, 10**7)}
 POWER_TRIALS = {"wieferich near 10^9": Trial(wieferich), "wieferich near 10^12": Trial(wieferich, 10**12)}
 Searcher = Callable[[int, int], list[int]]
 
@@ -181,7 +226,7 @@ def measure_rate(search: Searcher, start: int, seconds: float) -> float:
 
 
 def main(name: str, seconds: float) -> None:
-    kernel, start, built_in = (TEXT_TRIALS | POWER_TRIALS)[name]
+    kernel, start, built_in = (TEXT_TRIALS | KEY_TRIALS | RECURSION_TRIALS | POWER_TRIALS)[name]
     began = time.perf_counter()
     ours = make_searcher(kernel.prepare({}))
     ours(start, start + 1)

@@ -83,6 +83,21 @@ def test_a_sentence_names_its_own_hash(root: Path, environment: dict[str, str], 
     assert hashlib.sha256(sentence.encode()).hexdigest()[:3] == sentence[-4:-1]
 
 
+def test_the_create2_kernel_has_the_best_salt_of_its_plain_loop(
+    root: Path, environment: dict[str, str], tmp_path: Path
+) -> None:
+    pytest.importorskip("Cryptodome")
+    environment = environment | {"ZLB_STATE_DIR": str(tmp_path / "state")}
+    example = root / "examples/create2_zeros.py"
+    search = "submit", "--algo", example, "--range", ":500", "--all", "--local"
+    said = subprocess.check_output(
+        [sys.executable, "-m", "zlb", *search], env=environment, text=True, timeout=120
+    )
+    counts = {int(line.split()[0]): int(line.split()[1], 16) for line in said.splitlines()}
+    salt, count, address = subprocess.check_output([sys.executable, example, "500"], text=True).split()
+    assert counts[int(salt)] == max(counts.values()) == int(count) == bytes.fromhex(address[2:]).count(0)
+
+
 def read_stderr(environment: dict[str, str], *command: Path, code: int) -> str:
     """What a command, which must exit with `code`, writes to stderr."""
     said = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=120, check=False)

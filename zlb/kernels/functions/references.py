@@ -37,6 +37,19 @@ def name_package(file: str) -> str | None:
     return names[-1] if names else None
 
 
+def is_installed_original(function: FunctionType) -> bool:
+    """Return whether a function is an installed package's, and nothing that it calls in its module has been replaced."""
+    namespace = function.__globals__
+    named = _select(namespace, frozenset(function.__code__.co_names))
+    members = [
+        one for _, value in named for one in (vars(value).values() if type(value) is type else [value])
+    ]
+    is_intact = all(
+        type(one) is FunctionType and one.__globals__ is namespace for one in filter(callable, members)
+    )
+    return is_intact and name_package(function.__code__.co_filename) is not None
+
+
 def name_random_function(value: object) -> str | None:
     """Return the name of a function of the module `random`; None for any other value."""
     is_method = isinstance(value, MethodType | BuiltinMethodType)

@@ -19,7 +19,8 @@ from zlb.kernels.state.values import Existing
 KNOWN_MODULES = (
     *("abc", "array", "builtins", "collections", "decimal", "enum", "functools", "json", "logging"),
     *("operator", "string", "_struct", "_thread", "types", "typing", "weakref"),
-    *("_blake2", "_hashlib", "_hmac", "hmac", "_md5", "_sha1", "_sha2", "_sha3", "Crypto.Hash"),
+    *("_blake2", "_hashlib", "_hmac", "hmac", "_md5", "_sha1", "_sha2", "_sha3"),
+    *("Crypto.Hash", "Cryptodome.Hash"),
     *(
         "networkx",
         "numpy",

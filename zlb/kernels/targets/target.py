@@ -35,7 +35,7 @@ class Target(Struct, frozen=True):
     overwrites_operands: bool = False
     """Whether a vector instruction replaces one of its operands, so that keeping that value costs a copy."""
     unrolls_rounds: bool = False
-    """Whether SHA-2 is faster with all its rounds written out than with a loop over them."""
+    """Whether SHA-2 and Keccak are faster with all their rounds written out than with a loop over them."""
     fuses_rotations: bool = False
     """Whether one instruction rotates a 32-bit word and adds it to another, as NVIDIA's `LEA.HI` does."""
     has_multiply_pipe: bool = False

@@ -69,7 +69,7 @@ class Method(NamedTuple):
 def find_function(function: object) -> Translation | None:
     if isinstance(function, Method):
         return function.translation or _refuse_method
-    return registry.FUNCTIONS.get(id(function))
+    return registry.FUNCTIONS.get(id(function)) or registry.find_installed(function)
 
 
 def find_method(owner: Value, name: str) -> Member | None:

@@ -7,8 +7,10 @@ arguments' values, and emits instructions. Both have a signature that accepts no
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import FunctionType
 from typing import Any
 
+from zlb.kernels.functions.references import is_installed_original
 from zlb.kernels.functions.standard_modules import find_openssl_hash, find_original
 
 Translation = Callable[..., Any]
@@ -19,6 +21,8 @@ _originals: list[object] = []
 """They keep their ids in use, also if the user replaces one in its module."""
 METHODS: dict[tuple[type, str], Translation] = {}
 """By the class and the name. The owner is the first argument."""
+_installed: dict[str, Translation] = {}
+"""By the full name of a function in a package, which only the user's program imports."""
 _names: list[str] = []
 """Of the originals from outside zlb."""
 
@@ -38,6 +42,21 @@ def translates[Defined: Translation](*originals: object) -> Callable[[Defined], 
         return translation
 
     return register
+
+
+def translates_installed[Defined: Translation](*names: str) -> Callable[[Defined], Defined]:
+    def register(translation: Defined) -> Defined:
+        _installed.update(dict.fromkeys(names, translation))
+        return translation
+
+    return register
+
+
+def find_installed(function: object) -> Translation | None:
+    if type(function) is not FunctionType:
+        return None
+    translation = _installed.get(f"{function.__globals__.get('__name__')}.{function.__code__.co_qualname}")
+    return translation if translation and is_installed_original(function) else None
 
 
 def list_replaced() -> list[str]:

@@ -107,9 +107,8 @@ def _compress(flow: Flow, function: HashFunction, state: Sequence[str], block: S
         )
     flow.require_text()
     sha = _choose_instructions(flow) if function.name in ("sha224", "sha256") else None
-    is_sha2 = function.repeats and function.schedule is not None
-    is_rolled = is_sha2 and not sha and not flow.findings.plan.target.unrolls_rounds
-    if is_rolled and all(map(str.isdigit, block)):
+    is_rolled = function.repeats and not sha and not flow.findings.plan.target.unrolls_rounds
+    if is_rolled and function.schedule is not None and all(map(str.isdigit, block)):
         flow.routines_size += PREPARED_SIZE
     else:
         flow.routines_size += SHA_SIZE if sha else SIZES[function]

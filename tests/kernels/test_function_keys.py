@@ -1,0 +1,53 @@
+"""Kernels have PyCryptodome's and hashlib's Keccak-256, and the keys of PBKDF2."""
+
+import hashlib
+
+import pytest
+
+from tests.kernels import text_kernels
+from tests.kernels.text_kernels import check_compiled, play
+from zlb.kernels.hashes.functions.libraries import find_in_hashlib
+
+pytestmark = pytest.mark.slow
+compiled = text_kernels.compiled
+IMPORT = "from Cryptodome.Hash import keccak"
+
+
+@pytest.fixture
+def keccak():
+    return pytest.importorskip("Cryptodome.Hash.keccak")
+
+
+@pytest.mark.skipif(find_in_hashlib("keccak256") is None, reason="needs OpenSSL 3.2")
+@pytest.mark.parametrize("vectors", ["avx2", pytest.param("avx512", marks=pytest.mark.nightly)])
+def test_keccak_of_hashlib_in_vectors(vectors):
+    check_compiled("return fold(hashlib.new('KECCAK-256', n.to_bytes(4)).digest())", vectors=vectors)
+
+
+def test_keccak_of_pycryptodome_is_updated_as_there(keccak):
+    body = """
+    made = keccak.new(digest_bytes=32, update_after_digest=n % 2).update(b'p' * 132)
+    made.update(n.to_bytes(5)[: n % 6])
+    text = made.hexdigest()
+    if n % 3 == 0:
+        made.update(b'late')
+    return fold(text.encode())
+    """
+    check_compiled(body, count=12, vectors="scalar", outside=IMPORT)
+
+
+@pytest.mark.parametrize(
+    "size", ["digest_bits=512", "digest_bytes=256", "digest_bits=256, digest_bytes=32", "digest_bits=256.0"]
+)
+def test_python_computes_other_sizes_of_keccak(keccak, size):
+    play(f"return fold(keccak.new(data=b'%d' % n, {size}).digest())", count=2, outside=IMPORT)
+
+
+def test_a_replaced_method_of_keccak_is_not_taken_for_the_original(keccak, monkeypatch):
+    monkeypatch.setattr(keccak.Keccak_Hash, "digest", lambda _: hashlib.md5().digest())
+    play("return fold(keccak.new(data=b'%d' % n, digest_bits=256).digest())", count=2, outside=IMPORT)
+
+
+def test_a_module_of_the_user_is_not_taken_for_pycryptodome():
+    outside = "__name__ = 'Crypto.Hash.keccak'\ndef new(*, digest_bits):\n    return hashlib.md5()"
+    play("return fold(new(digest_bits=256).digest())", count=2, outside=outside)
