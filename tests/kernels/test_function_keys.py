@@ -11,6 +11,7 @@ from zlb.kernels.hashes.functions.libraries import find_in_hashlib
 pytestmark = pytest.mark.slow
 compiled = text_kernels.compiled
 IMPORT = "from Cryptodome.Hash import keccak"
+NIGHTLY = pytest.mark.nightly
 
 
 @pytest.fixture
@@ -19,7 +20,7 @@ def keccak():
 
 
 @pytest.mark.skipif(find_in_hashlib("keccak256") is None, reason="needs OpenSSL 3.2")
-@pytest.mark.parametrize("vectors", ["avx2", pytest.param("avx512", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("vectors", ["avx2", pytest.param("avx512", marks=NIGHTLY)])
 def test_keccak_of_hashlib_in_vectors(vectors):
     check_compiled("return fold(hashlib.new('KECCAK-256', n.to_bytes(4)).digest())", vectors=vectors)
 
@@ -51,3 +52,23 @@ def test_a_replaced_method_of_keccak_is_not_taken_for_the_original(keccak, monke
 def test_a_module_of_the_user_is_not_taken_for_pycryptodome():
     outside = "__name__ = 'Crypto.Hash.keccak'\ndef new(*, digest_bits):\n    return hashlib.md5()"
     play("return fold(new(digest_bits=256).digest())", count=2, outside=outside)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "vectors"),
+    [
+        ("'sha256', b'%d' % n, KEY, n % 4, dklen=40", "scalar"),
+        pytest.param("'SHA1', b'k' * 62 + b'%d' % n, bytearray(b'salt'), 3, n % 45", "avx2", marks=NIGHTLY),
+        pytest.param("'sha384', b'%d' % n, b's' * 106 + b'%d' % n, 2", "avx512", marks=NIGHTLY),
+        pytest.param("'sha3-256', b'%d' % n, b'', 2, 33", "scalar", marks=NIGHTLY),
+    ],
+)
+def test_pbkdf2_has_the_keys_of_hashlib(arguments, vectors):
+    check_compiled(f"return fold(hashlib.pbkdf2_hmac({arguments}))", 60, vectors=vectors)
+
+
+@pytest.mark.parametrize(
+    "arguments", ["'blake2b', KEY, b'', 1", "'md5', 'text', b'', 1", "'md5', KEY, b'', 1, 0", "hashlib.md5, KEY, b'', 1"]
+)
+def test_python_decides_about_other_arguments_of_pbkdf2(arguments):
+    play(f"return fold(hashlib.pbkdf2_hmac({arguments})) + 1", count=2)

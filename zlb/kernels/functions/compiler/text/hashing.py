@@ -27,7 +27,7 @@ CRC_WORDS_MAX = 8
 
 
 @translates(library.compute_digest)
-def compute_digest(flow: Flow, algorithm: Value, message: Value, /) -> Value:
+def compute_digest(flow: Flow, algorithm: Value, message: Value, midstate: Value = NONE, /) -> Value:
     function = FUNCTIONS[strings.read_option(flow, algorithm, "a hash")]
     message = strings.open_text(flow, message, bytes)
     length, size = strings.measure(flow, message), function.block_bytes
@@ -40,27 +40,40 @@ def compute_digest(flow: Flow, algorithm: Value, message: Value, /) -> Value:
         at, ending = -1, "0"
     else:  # the length in bits, of which only 32 are ever set
         at = -1 if function.byteorder == "big" else -2
-        ending = words.compute(flow, "shl", words.narrow(flow, length), 3)
+        earlier = 0 if midstate == NONE else size
+        ending = words.chain(flow, words.narrow(flow, length), ("add", earlier), ("shl", 3))
 
     def absorb(first: int, state: Sequence[str]) -> Value:
-        gathered = (words.gather(flow, word) for word in row[first // 4 : (first + size) // 4])
-        block = [_order(flow, function, word) for word in gathered]
+        block = _read_block(flow, function, row[first // 4 : (first + size) // 4])
         is_last = integers.compare(flow, "le", length, make_int(first + size - trailer - len(marker)))
         block[at] = words.compute(flow, "or", block[at], words.pick(flow, is_last, ending, 0))
-        if function.word_bits == 64:
-            pairs = zip(block[::2], block[1::2], strict=True)
-            block = [_join_halves(flow, *_order_halves(function, pair)) for pair in pairs]
-        state = _compress(flow, function, state, block)
-        return flow.choose(
-            is_last, partial(_finish, flow, function, state), partial(absorb, first + size, state)
-        )
+        state = _compress(flow, function, state, _join_words(flow, function, block))
+        finish = partial(_write_state, flow, function, state, function.digest_bytes)
+        return flow.choose(is_last, finish, partial(absorb, first + size, state))
 
+    if midstate != NONE:
+        return absorb(0, _read_words(flow, function, strings.read_row(midstate)))
     return absorb(0, list(map(str, function.note_length(function.initial, length.parts[0]))))
+
+
+@translates(library.compute_midstate)
+def compute_midstate(flow: Flow, algorithm: Value, block: Value, /) -> Value:
+    function = FUNCTIONS[strings.read_option(flow, algorithm, "a hash")]
+    if function.counts_bytes:
+        flow.give_up("PBKDF2 with this hash")
+    row = strings.read_row(strings.open_text(flow, block, bytes))
+    state = _compress(flow, function, list(map(str, function.initial)), _read_words(flow, function, row))
+    return _write_state(flow, function, state, len(state) * function.word_bytes)
 
 
 @translates(library.count_block_bytes)
 def count_block_bytes(flow: Flow, algorithm: Value, /) -> Value:
     return make_int(FUNCTIONS[strings.read_option(flow, algorithm, "a hash")].block_bytes)
+
+
+@translates(library.count_digest_bytes)
+def count_digest_bytes(flow: Flow, algorithm: Value, /) -> Value:
+    return make_int(FUNCTIONS[strings.read_option(flow, algorithm, "a hash")].digest_bytes)
 
 
 @translates(library.compute_fixed_crc)
@@ -135,11 +148,29 @@ def _choose_instructions(flow: Flow) -> str | None:
     return sha
 
 
-def _finish(flow: Flow, function: HashFunction, state: Sequence[str]) -> Value:
+def _read_block(flow: Flow, function: HashFunction, row: Sequence[str]) -> list[str]:
+    gathered = (words.gather(flow, word) for word in row)
+    return [_order(flow, function, word) for word in gathered]
+
+
+def _join_words(flow: Flow, function: HashFunction, halves: list[str]) -> list[str]:
+    """Return words of the hash's own size, given those of 32 bits."""
+    if function.word_bits == 32:
+        return halves
+    pairs = zip(halves[::2], halves[1::2], strict=True)
+    return [_join_halves(flow, *_order_halves(function, pair)) for pair in pairs]
+
+
+def _read_words(flow: Flow, function: HashFunction, row: Sequence[str]) -> list[str]:
+    return _join_words(flow, function, _read_block(flow, function, row))
+
+
+def _write_state(flow: Flow, function: HashFunction, state: Sequence[str], size: int) -> Value:
+    """Return the first `size` bytes of a state."""
     if function.word_bits == 64:
         state = [half for word in state for half in _order_halves(function, _split_halves(flow, word))]
     row = [_order(flow, function, word) for word in state]
-    return strings.build(flow, bytes, make_int(function.digest_bytes), row, ANY_BYTE)
+    return strings.build(flow, bytes, make_int(size), row, ANY_BYTE)
 
 
 def _order(flow: Flow, function: HashFunction, word: str) -> str:
