@@ -68,7 +68,8 @@ def test_pbkdf2_has_the_keys_of_hashlib(arguments, vectors):
 
 
 @pytest.mark.parametrize(
-    "arguments", ["'blake2b', KEY, b'', 1", "'md5', 'text', b'', 1", "'md5', KEY, b'', 1, 0", "hashlib.md5, KEY, b'', 1"]
+    "arguments",
+    ["'blake2b', KEY, b'', 1", "'md5', 'text', b'', 1", "'md5', KEY, b'', 1, 0", "hashlib.md5, KEY, b'', 1"],
 )
 def test_python_decides_about_other_arguments_of_pbkdf2(arguments):
     play(f"return fold(hashlib.pbkdf2_hmac({arguments})) + 1", count=2)

@@ -6,6 +6,7 @@ from textwrap import indent
 from tests.modes.kernels.values import COMPARISONS
 
 HEAD = """\
+import base64
 import binascii
 import collections
 import dataclasses

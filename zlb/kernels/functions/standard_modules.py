@@ -15,7 +15,7 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder
 from types import BuiltinFunctionType, FunctionType
 
-NAMES = ("binascii", "datetime", "json", "zlib")
+NAMES = ("base64", "binascii", "datetime", "json", "zlib")
 LIBRARY = os.path.dirname(os.__file__)
 FACADES = ("hashlib", "hmac")
 """Their functions come from several modules in C, depending on the build."""

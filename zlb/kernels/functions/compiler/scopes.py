@@ -18,7 +18,9 @@ from zlb.kernels.functions.compiler.values import UNBOUND, Site, Value, list_opt
 from zlb.kernels.functions.references import name_package, read_closure
 from zlb.kernels.functions.sources import Definition
 
-LIBRARIES = {f"{__package__}.{name}" for name in ("library", "text.library", "twister")}
+LIBRARIES = {
+    f"{__package__}.{name}" for name in ("library", "text.library", "text.coding_library", "twister")
+}
 
 
 class LoopLabels(NamedTuple):

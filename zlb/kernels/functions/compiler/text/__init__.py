@@ -7,6 +7,7 @@ replacing.py    `replace`
 digits.py       integers as digits, and back
 formats.py      format specifications, `%` and `str.format`
 binary.py       encodings, `to_bytes` and `struct`
+codings.py      the steps of base64 and UTF-16, which coding_library.py has in Python
 byte_arrays.py  `bytearray`
 containers.py   `json.dumps`, and `repr` of dicts and lists
 letters.py      `sorted` of a string, and small sets

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import struct
 import sys
+from encodings.aliases import aliases
 from functools import partial
 from typing import NamedTuple
 
@@ -13,7 +14,7 @@ from zlb.kernels.functions.compiler.byte_sources import Byte, Nibble
 from zlb.kernels.functions.compiler.code import Cause
 from zlb.kernels.functions.compiler.flow import ROOM_MIN, Flow
 from zlb.kernels.functions.compiler.integers import ONE, WIDTH_MAX, ZERO
-from zlb.kernels.functions.compiler.text import digits, library, strings, words
+from zlb.kernels.functions.compiler.text import coding_library, digits, library, strings, words
 from zlb.kernels.functions.compiler.text.strings import (
     build,
     calculate,
@@ -32,9 +33,9 @@ from zlb.kernels.functions.compiler.values import (
 )
 
 UTF8, BIG, NO = make_text("utf-8"), make_text("big"), make_int(False, bool)
-UTF8_NAMES = ("utf-8", "utf8", "utf_8")
-LATIN_NAMES = ("latin-1", "latin1", "latin_1", "iso-8859-1")
-ASCII_SUPERSETS = (*UTF8_NAMES, *LATIN_NAMES, "ascii", "us-ascii")
+UTF16_ORDERS = {"utf_16": sys.byteorder, "utf_16_be": "big", "utf_16_le": "little"}
+ENCODINGS = ("ascii", "latin_1", "utf_8", *UTF16_ORDERS)
+"""By the names of their modules in `encodings`."""
 NIBBLE_SHIFTS = (4, 0, 12, 8, 20, 16, 28, 24)
 """Where the hexadecimal digits of a word lie, in the order of the text."""
 STRUCT = re.compile(r"(?P<order>[@=<>!]?)(?P<fields>(?:\s*[0-9]{0,3}[bBhHiIlLqQsx])*)\s*")
@@ -50,8 +51,10 @@ class Field(NamedTuple):
 
 def encode(flow: Flow, text: Value, /, encoding: Value = UTF8) -> Value:
     name = _read_encoding(flow, encoding)
-    is_utf8 = name in UTF8_NAMES
-    text = open_text(flow, text, str, allows_utf8=is_utf8, allows_latin=is_utf8 or name in LATIN_NAMES)
+    if name in UTF16_ORDERS:
+        return _encode_utf16(flow, text, name)
+    is_utf8 = name == "utf_8"
+    text = open_text(flow, text, str, allows_utf8=is_utf8, allows_latin=name != "ascii")
     if is_utf8 and text.text.is_latin:
         # Often only the intervals allow a high character. The bytes keep their constant places until one occurs.
         if flow.find_room() > ROOM_MIN:
@@ -64,7 +67,11 @@ def encode(flow: Flow, text: Value, /, encoding: Value = UTF8) -> Value:
 def decode(flow: Flow, data: Value, /, encoding: Value = UTF8) -> Value:
     name = _read_encoding(flow, encoding)
     data = open_text(flow, data, bytes)
-    if name in LATIN_NAMES:
+    if name == "utf_16":
+        return flow.inline(coding_library.decode_marked_utf16, data, make_text("".encode(name)))
+    if name in UTF16_ORDERS:
+        return flow.inline(coding_library.decode_utf16, data, make_int(UTF16_ORDERS[name] == "big", bool))
+    if name == "latin_1":
         return build(flow, str, measure(flow, data), read_row(data), mark_latin(data.text.codes))
     flow.give_up_if(strings.has_high_byte(flow, data), "decoding beyond ASCII", Cause.UNSUPPORTED)
     return strings.assume_ascii(flow, data)
@@ -184,10 +191,23 @@ def _read_struct(flow: Flow, layout: Value) -> tuple[Value, list[Field], int]:
     return make_text(order), fields, struct.calcsize(text)
 
 
+def _encode_utf16(flow: Flow, text: Value, name: str) -> Value:
+    """Python encodes the constant pieces, which may have any characters."""
+    order = UTF16_ORDERS[name]
+    data = make_text("".encode(name))  # the byte order mark, if there is one
+    for piece in strings.list_pieces(flow, open_text(flow, text, str, allows_utf8=True, allows_latin=True)):
+        units = strings.fold(flow, partial(str.encode, encoding=f"utf_16_{order[0]}e"), piece)
+        units = units or flow.inline(coding_library.encode_utf16, piece, make_int(order == "big", bool))
+        data = strings.concatenate(flow, data, units)
+    return data
+
+
 def _read_encoding(flow: Flow, encoding: Value) -> str:
-    name = read_option(flow, encoding, "an encoding").lower()
-    if name not in ASCII_SUPERSETS:
-        flow.give_up(f"the encoding {name!r}")
+    given = read_option(flow, encoding, "an encoding")
+    spelling = given.lower().replace("-", "_")
+    name = aliases.get(spelling, spelling)
+    if name not in ENCODINGS:
+        flow.give_up(f"the encoding {given!r}")
     return name
 
 
