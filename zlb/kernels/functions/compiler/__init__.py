@@ -36,6 +36,7 @@ docs/internals/compiler.md follows one kernel through it. From the bottom up:
     intrinsics.py    the other built-in functions
     scopes.py        names
     expressions.py   the walk over the syntax tree, with statements.py, generators.py and calls.py
+    recursion.py     functions that call themselves, as loops
     program.py       repeats that walk until no type changes
     vectors/         rewrites the result, so that each lane of a vector tests one integer
     module.py        adds the search loop; threads.py does that for a GPU, and budget.py bounds its loops

@@ -114,6 +114,14 @@ def list_values(flow: Flow, mapping: Value, /) -> Value:
     return Value(Known(_sort_entries(flow, mapping)[1]))
 
 
+@translates(library.fix_order)
+def fix_order(flow: Flow, items: Value, /) -> Value:
+    """Return a known set as a tuple, in the order that it has in this process. Return any other value as it is."""
+    if not isinstance(items.type, Known) or items.type.kind not in (set, frozenset):
+        return items
+    return Value(Known(_convert_once(flow, items.constant, tuple)))
+
+
 def describe_item(kind: type) -> Int | Float:
     """Return the type of any item of an array of one of NumPy's classes."""
     return Float(kind) if kind in FLOAT_KINDS else Int(*find_limits(kind), kind)
@@ -134,10 +142,10 @@ def _split_entries(keyed: Any) -> tuple[list[Any], list[Any]] | None:
 
 
 def _convert_once(flow: Flow, constant: Any, convert: Callable[[Any], Any]) -> Any:
-    tables = flow.findings.tables
-    if id(constant) not in tables:
-        tables[id(constant)] = constant, convert(constant)  # the first keeps the id in use
-    return tables[id(constant)][1]
+    tables, key = flow.findings.tables, (Known(constant), convert)
+    if key not in tables:
+        tables[key] = convert(constant)
+    return tables[key]
 
 
 def _view_array(array: Any) -> Table | None:

@@ -16,6 +16,8 @@ from zlb.kernels.functions.compiler.registry import translates, translates_metho
 
 MISSING = object()
 """The default of an argument for which None is a value."""
+PLACE_MASK = 2**32 - 1
+"""It changes no place in a list, but tells the compiler that such a number cannot overflow."""
 
 
 def unsupported(what: str) -> Any:
@@ -24,6 +26,10 @@ def unsupported(what: str) -> Any:
 
 def as_sequence(value: Any) -> Any:
     """Return a value whose items have the indices from 0, or give up."""
+
+
+def fix_order(items: Any) -> Any:
+    """Return a global set as a tuple, and any other value as it is."""
 
 
 def list_keys(keyed: Any) -> Any:
@@ -36,6 +42,10 @@ def list_values(mapping: Any) -> Any:
 
 def delete_item(items: Any, index: Any) -> None:
     """Remove an item of a list. The index counts from the start, and is valid."""
+
+
+def truncate(items: Any, length: Any) -> None:
+    """Shorten a list to that length."""
 
 
 def allocate_items(items: Any, length: Any) -> None:
@@ -360,7 +370,7 @@ def keep(generator: Any) -> Any:
 def require_iterable(items: Any) -> Any:
     """A built-in iterator checks its arguments at once. So it is no generator, but returns one."""
     if not is_iterator(items) and type(items) is not dict:
-        as_sequence(items)
+        as_sequence(fix_order(items))
     return items
 
 
@@ -370,7 +380,7 @@ def make_iterator(items: Any, /) -> Any:
         return keep(items)
     if type(items) is dict:
         unsupported("an iterator over a dict")
-    return keep(go_through(as_sequence(items)))
+    return keep(go_through(as_sequence(fix_order(items))))
 
 
 def go_through(items: Any) -> Any:
@@ -419,7 +429,7 @@ def count_up(number: Any, step: Any) -> Any:
 def pair_items(first: Any, second: Any, /) -> Any:
     if is_iterator(second):
         return pair_with_iterator(require_iterable(first), keep(second))
-    return pair_with_sequence(require_iterable(first), as_sequence(second))
+    return pair_with_sequence(require_iterable(first), as_sequence(fix_order(second)))
 
 
 def pair_with_iterator(first: Any, second: Any) -> Any:
@@ -697,6 +707,58 @@ def make_array(items: Any, /, dtype: Any = None) -> Any:
 @translates_method("copy", np.ndarray)
 def copy_array(array: Any, /) -> Any:
     return make_array(array)
+
+
+# Recursion
+
+
+def push(items: Any, item: Any) -> None:
+    """Append to a list whose texts may grow with each item."""
+
+
+class Recursion:
+    """The stack of a function that calls itself. See `recursion.py`."""
+
+    def __init__(self, arguments: Any, room: Any) -> None:
+        self._arguments = arguments
+        self._room = room
+        """The frames that Python certainly has left."""
+        self._callers: Any = []
+        self._results: Any = []
+        """Those of the calls that each caller has made so far, and then those of the present call."""
+        self._first = self._next = 0
+        """The places of the present call's first result, and of the one that its attempt needs next."""
+
+    def begin(self) -> Any:
+        self._next = self._first
+        return self._arguments
+
+    def has_result(self) -> Any:
+        return self._next < len(self._results)
+
+    def take_result(self) -> Any:
+        result = self._results[self._next]
+        self._next = (self._next + 1) & PLACE_MASK
+        return result
+
+    def count_room(self, frames: Any) -> Any:
+        room = self._room - frames
+        if room < 0:
+            unsupported("such deep recursion")
+        return room & PLACE_MASK
+
+    def descend(self, arguments: Any, frames: Any) -> None:
+        self._callers.append((self._arguments, self._first, self._room))
+        self._arguments, self._first, self._room = arguments, len(self._results), self.count_room(frames)
+
+    def is_outermost(self) -> Any:
+        return not self._callers
+
+    def ascend(self, result: Any) -> None:
+        truncate(self._results, self._first)
+        push(self._results, result)
+        self._arguments, self._first, self._room = self._callers[-1]
+        truncate(self._callers, len(self._callers) - 1)
 
 
 # For intrinsics, which reach the translation of a call only through a function

@@ -32,6 +32,7 @@ CAPACITY_AT, ITEMS_AT, SKIPPED_AT, HEADER_BYTES = 8, 16, 24, 32
 """A list begins with its length. Removing its first item only skips a place, which the capacity then leaves out."""
 CAPACITY_MIN = 8
 TOO_LARGE = "such large lists or arrays"
+RECURSIVE_EFFECT = "a recursive function that changes what it has not made"
 _WORD_LOOP = """
 define internal void @{name}(ptr %target, {parameter}i64 %size) alwaysinline "no-builtins" {{
 entry:
@@ -68,7 +69,7 @@ def make_list(flow: Flow, items: Sequence[Value]) -> Value:
     capacity = max(len(items), CAPACITY_MIN)
     header = _allocate(flow, str(HEADER_BYTES + capacity * _measure_item(kind)))
     _write_header(flow, header, str(len(items)), str(capacity), _offset(flow, header, HEADER_BYTES))
-    made = Value(kind, (header,))
+    made = _note_made(flow, Value(kind, (header,)))
     for at, item in enumerate(items):
         write_list(flow, made, str(at), item)
     return made
@@ -87,6 +88,7 @@ def read_list(flow: Flow, items: Value, index: str) -> Value:
 
 
 def write_list(flow: Flow, items: Value, index: str, item: Value) -> None:
+    _require_changeable(flow, items)
     item = flow.convert(item, items.expect(List).admit(require_data(item).type))
     for kind, part, address in zip(
         item.type.layout, item.parts, _locate_parts(flow, items, index), strict=True
@@ -135,9 +137,16 @@ def allocate_items(flow: Flow, items: Value, length: Value, /) -> Value:
     return NONE
 
 
+@translates(library.truncate)
+def truncate(flow: Flow, items: Value, length: Value, /) -> Value:
+    flow.do(f"store i64 {flow.resize(length, WORD)}, ptr {items.parts[0]}")
+    return NONE
+
+
 @translates(library.delete_item)
 def delete_item(flow: Flow, items: Value, index: Value, /) -> Value:
     """Remove an item of a list. The index counts from the start, and is valid."""
+    _require_changeable(flow, items)
     at, size = flow.resize(index, WORD), _measure_item(items.expect(List))
     shorter = flow.emit(f"sub i64 {measure_list(flow, items).parts[0]}, 1")
     later = flow.emit(f"sub i64 {shorter}, {at}")
@@ -179,7 +188,7 @@ def make_array(flow: Flow, sizes: Sequence[Value], kind: type) -> Value:
     _call_for_bytes(flow, "llvm.memset.p0.i64", address, ("i8", "0"), total)
     types = tuple(size.bounds for size in shape)
     array = Array((np.ndarray,) * len(shape), describe_item(kind), 8 * item_bytes, types, is_writable=True)
-    return Value(array, (address, *(size.parts[0] for size in shape)))
+    return _note_made(flow, Value(array, (address, *(size.parts[0] for size in shape))))
 
 
 def read_array(flow: Flow, array: Value, index: str) -> Value:
@@ -206,12 +215,24 @@ def read_array(flow: Flow, array: Value, index: str) -> Value:
 
 def write_array(flow: Flow, array: Value, index: str, item: Value) -> None:
     """Store an item of the array's own class."""
+    _require_changeable(flow, array)
     stored, part = item.type.layout[0], item.parts[0]
     if array.expect(Array).item_bits < WORD:
         stored = f"i{array.expect(Array).item_bits}"
         part = flow.emit(f"trunc i64 {part} to {stored}")
     alignment = _align(flow, array.expect(Array).item_bits)
     flow.do(f"store {stored} {part}, ptr {_locate_row(flow, array, index)}, align {alignment}")
+
+
+def _note_made(flow: Flow, made: Value) -> Value:
+    if flow.changeable is not None:
+        flow.changeable.add(made.parts[0])
+    return made
+
+
+def _require_changeable(flow: Flow, container: Value) -> None:
+    if flow.changeable is not None and container.parts[0] not in flow.changeable:
+        flow.give_up(RECURSIVE_EFFECT)
 
 
 def _align(flow: Flow, item_bits: int) -> int:

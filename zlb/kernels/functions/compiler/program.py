@@ -91,6 +91,10 @@ class Translator:
                     return program
             except Restart as restart:
                 findings = Findings(plan, restart.stores)
+            except Untranslatable:
+                if not findings.recursive:
+                    raise
+                findings = Findings(plan, findings.stores, may_recurse=False)
             except RecursionError:
                 raise Untranslatable("such deeply nested code") from None
         raise Untranslatable("variables whose types keep changing")
