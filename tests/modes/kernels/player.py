@@ -95,6 +95,7 @@ def find_side_effect(search, spans: list[tuple[int, int]], is_all_compiled: bool
     """Search again as a job does, with races. The program counts in the kernel's dicts meanwhile, as a thread could."""
     stores = search._choice.stores
     wholes = [owner.object for owner, _ in stores.private if owner not in stores.spelled]
+    wholes = [whole for whole in wholes if type(whole) is dict]  # a list has no place for the count
     beats = [0]
 
     def beat(frame, event, _):

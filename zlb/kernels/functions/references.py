@@ -16,6 +16,7 @@ from zlb.kernels.functions.standard_modules import is_original
 from zlb.kernels.functions.user_function import UserFunction
 
 INSTALLED = re.compile(r"-packages[/\\]([^/\\.]+)")
+CONSTANT_LOADS = ("LOAD_CONST", "LOAD_COMMON_CONSTANT", "LOAD_SMALL_INT")
 
 
 class Reference(NamedTuple):
@@ -70,15 +71,15 @@ def list_reached(function: object) -> list[Any]:
 
 
 def list_stored_keys(function: object) -> set[str]:
-    """Return the attributes and the literal keys that a kernel and its helpers assign."""
+    """Return the attributes and the literal keys or indices that a kernel and its helpers assign, as text."""
     keys = set()
     reached = (one for one in list_reached(function) if type(one) is FunctionType)
     for code in (code for one in reached for code in list_code(one.__code__)):
         for operand, step in pairwise(dis.get_instructions(code)):
             if step.opname == "STORE_ATTR":
                 keys.add(step.argval)
-            elif step.opname == "STORE_SUBSCR" and operand.opname in ("LOAD_CONST", "LOAD_COMMON_CONSTANT"):
-                keys.add(operand.argval)
+            elif step.opname == "STORE_SUBSCR" and operand.opname in CONSTANT_LOADS:
+                keys.add(str(operand.argval))
     return keys
 
 

@@ -29,6 +29,7 @@ docs/internals/compiler.md follows one kernel through it. From the bottom up:
     fields.py        the fields of objects and dicts; stores.py says which of a global's may be variables
     objects.py       attributes and methods; data_classes.py has the generated ones
     dicts.py         dicts with constant keys
+    global_lists.py  the global lists in which a kernel stores
     text/            strings, bytes and hashes
     twister.py       seeded `random`
     library.py       built-in functions that are written in Python, and translated like the user's

@@ -60,8 +60,8 @@ def lift(flow: Flow, constant: Any) -> Value:
     kind = type(constant)
     if kind in FLOAT_KINDS:
         return make_float(constant, kind)
-    if kind is dict and any(field.owner.object is constant for field in flow.findings.stores.private):
-        return Value(Instance(dict, (Known(constant),)), ("0",))  # see `fields.py`
+    if kind in (dict, list) and flow.findings.stores.has_private(constant):
+        return Value(Instance(kind, (Known(constant),)), ("0",))  # see `fields.py`
     if kind not in INTEGER_KINDS:
         return Value(Known(constant))
     if int(constant).bit_length() > 2 * WIDTH_MAX:
@@ -93,7 +93,7 @@ def open_constant(flow: Flow, constant: Any) -> Value:
     if kind not in ROW_KINDS and kind not in (np.ndarray, np.memmap):
         flow.give_up(f"a {kind.__name__} as a sequence")
     table = _convert_once(flow, constant, _pack_rows if kind in ROW_KINDS else _view_array)
-    if table is not None:
+    if table is not None and not _has_stored_row(flow, constant, table.type):
         return Value(table.type, (flow.refer(table.memory), *(str(size.lo) for size in table.type.shape)))
     if kind not in ROW_KINDS:
         flow.give_up(f"an array of {constant.dtype} with {constant.ndim} dimensions")
@@ -125,6 +125,18 @@ def fix_order(flow: Flow, items: Value, /) -> Value:
 def describe_item(kind: type) -> Int | Float:
     """Return the type of any item of an array of one of NumPy's classes."""
     return Float(kind) if kind in FLOAT_KINDS else Int(*find_limits(kind), kind)
+
+
+def _has_stored_row(flow: Flow, whole: Any, array: Array) -> bool:
+    """Return whether a table has copied a list in which the kernel stores."""
+    stores, rows = flow.findings.stores, [whole]
+    if not stores.private or list not in array.kinds[1:]:
+        return False
+    for _ in array.kinds[1:]:
+        rows = list(chain.from_iterable(rows))
+        if any(map(stores.has_private, rows)):
+            return True
+    return False
 
 
 def _sort_entries(flow: Flow, keyed: Value) -> tuple[list[Any], list[Any]]:

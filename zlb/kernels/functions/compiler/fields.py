@@ -18,7 +18,7 @@ from typing import Any
 from zlb.kernels.functions.compiler.code import TRUE, Cause
 from zlb.kernels.functions.compiler.constants import lift
 from zlb.kernels.functions.compiler.flow import HEAP, SERIAL, Flow, Variable, locate_field
-from zlb.kernels.functions.compiler.stores import Field, Restart
+from zlb.kernels.functions.compiler.stores import Field, Restart, view_fields
 from zlb.kernels.functions.compiler.values import (
     NONE,
     UNBOUND,
@@ -61,7 +61,7 @@ def create(flow: Flow, kind: type) -> Value:
 
 def read(flow: Flow, owner: Value, name: str) -> Value:
     """Return a field. It is `UNBOUND` on the paths that have none."""
-    whole = _find_global(owner)
+    whole = find_global(owner)
     if whole is None:
         _require_latest(flow, owner)
         return flow.variables.get(_locate(owner, name), UNBOUND)
@@ -71,11 +71,16 @@ def read(flow: Flow, owner: Value, name: str) -> Value:
     return lift(flow, whole[name]) if name in whole else UNBOUND
 
 
+def read_item(flow: Flow, items: Value, index: int) -> Value:
+    """Return an item of a global list in which the kernel stores."""
+    return require_current(flow, _copy_global(flow, Field(Known(find_global(items)), str(index))))
+
+
 def read_all(flow: Flow, owner: Value) -> Fields:
     """Return the fields of a dict in their order. They may be leftovers."""
     if owner.type.kind is not dict:
         flow.give_up(f"a {owner.type.kind.__name__} as a dict")
-    whole = _find_global(owner)
+    whole = find_global(owner)
     if whole is not None:
         return {key: _copy_global(flow, Field(Known(whole), key)) for key in _list_global_keys(flow, whole)}
     _require_latest(flow, owner)
@@ -86,8 +91,8 @@ def read_all(flow: Flow, owner: Value) -> Fields:
 
 
 def note_spelled(flow: Flow, owner: Value) -> None:
-    """Record that all fields of a dict become text."""
-    if (whole := _find_global(owner)) is not None:
+    """Record that all fields of a dict or a list become text."""
+    if (whole := find_global(owner)) is not None:
         flow.variables[locate_field((Known(whole),), SPELLED)] = NONE
 
 
@@ -106,7 +111,7 @@ def write(flow: Flow, owner: Value, name: str, value: Value) -> Value:
         return _intern(flow, tuple(new))
 
     require_lasting(flow, value)
-    whole = _find_global(owner)
+    whole = find_global(owner)
     if whole is None:
         _require_latest(flow, owner)
         place = _locate(owner, KEYS)
@@ -156,8 +161,8 @@ def _copy_global(flow: Flow, field: Field) -> Value:
         flow.read_fields.add(field)
         return flow.variables[locate_field((field.owner,), field.name)]
     if field not in stores.private and field not in stores.shared:
-        return lift(flow, field.owner.object[field.name])
-    return leftover if field.name in field.owner.object else require_current(flow, leftover)
+        return lift(flow, view_fields(field.owner.object)[field.name])
+    return leftover if field.name in view_fields(field.owner.object) else require_current(flow, leftover)
 
 
 def _list_global_keys(flow: Flow, whole: dict[Any, Any]) -> list[str]:
@@ -174,14 +179,17 @@ def _list_global_keys(flow: Flow, whole: dict[Any, Any]) -> list[str]:
 
 def _require_private(flow: Flow, field: Field, is_deleted: bool) -> None:
     stores, whole = flow.findings.stores, field.owner.object
-    is_namespace = whole is NO_KEYWORDS.constant or not has_few_names(whole) or "__name__" in whole
-    if is_namespace or field in stores.shared:
+    if field in stores.shared or (type(whole) is dict and _is_namespace(whole)):
         flow.give_up(f"a change of `{field.name}` in a global, which outlasts the integer")
     flow.require_text()  # else the paths that read it might be missing
     if is_deleted:
         raise Restart(stores.share([field]))
     if field not in stores.private:
         raise Restart(stores.assume_private(field))
+
+
+def _is_namespace(whole: dict[Any, Any]) -> bool:
+    return whole is NO_KEYWORDS.constant or not has_few_names(whole) or "__name__" in whole
 
 
 def _require_latest(flow: Flow, owner: Value) -> None:
@@ -202,8 +210,8 @@ def _locate(owner: Value, name: Hashable) -> Variable:
     return locate_field(owner.expect(Instance).site, name)
 
 
-def _find_global(owner: Value) -> dict[Any, Any] | None:
-    """Return the user's dict that a value stands for; None if the kernel has made it."""
+def find_global(owner: Value) -> Any:
+    """Return the user's dict or list that a value stands for; None if the kernel has made it."""
     known = owner.type if isinstance(owner.type, Known) else owner.expect(Instance).site[0]
     return known.object if isinstance(known, Known) else None
 

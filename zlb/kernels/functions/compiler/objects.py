@@ -110,7 +110,7 @@ def look_up(flow: Flow, name: str, owner: Value) -> Member:
         flow.give_up(what)
     if name == "__dict__":
         return Member(view_attributes(flow, owner))
-    if kind in (dict, bytearray):
+    if kind in (dict, bytearray) or (kind is list and isinstance(owner.type, Instance)):
         flow.give_up(what)
     shared = find_in_class(kind, name)
     if inspect.isdatadescriptor(shared):

@@ -1,4 +1,4 @@
-"""A kernel's stores in global dicts and objects, such as `block.nonce = n`. Compiled code never performs one.
+"""A kernel's stores in global dicts, lists and objects, such as `block.nonce = n`. Compiled code never performs one.
 
 A field is *private* if no integer can tell what an earlier one has stored, so that a variable can stand for it. That
 needs three things: the kernel reads it, but only after storing it, and it is stored before each result and before each
@@ -12,7 +12,7 @@ Each step restarts the translation. `search.py` sees to what the user finds in a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
@@ -23,10 +23,44 @@ ABSENT = object()
 
 
 class Field(NamedTuple):
-    """A key of a global dict, which may be an object's `__dict__`."""
+    """A key of a global dict, which may be an object's `__dict__`. Or an index of a global list, as text."""
 
     owner: Known
     name: str
+
+
+class ListFields(MutableMapping[str, Any]):
+    """The items of a list, by their indices as text."""
+
+    def __init__(self, items: list[Any]) -> None:
+        self._items = items
+
+    def __getitem__(self, name: str) -> Any:
+        if int(name) >= len(self._items):
+            raise KeyError(name)
+        return self._items[int(name)]
+
+    def __setitem__(self, name: str, item: Any) -> None:
+        self._items[int(name)] = item
+
+    def __delitem__(self, name: str) -> None:
+        del self._items[int(name)]
+
+    def __iter__(self) -> Iterator[str]:
+        return map(str, range(len(self._items)))
+
+    def __len__(self) -> int:
+        return len(self._items)
+
+    def copy(self) -> dict[str, Any]:
+        return dict(self)
+
+
+type Whole = dict[str, Any] | ListFields
+
+
+def view_fields(whole: Any) -> Whole:
+    return ListFields(whole) if type(whole) is list else whole
 
 
 @dataclass(frozen=True)
@@ -47,6 +81,9 @@ class Stores:
     def share(self, fields: Iterable[Field]) -> Stores:
         shared = self.shared.union(fields)
         return Stores(tuple(one for one in self.private if one not in shared), shared, self.spelled)
+
+    def has_private(self, whole: object) -> bool:
+        return any(field.owner.object is whole for field in self.private)
 
     def list_names(self, whole: object) -> list[str]:
         """Return the keys of a dict that the kernel stores."""
@@ -72,15 +109,16 @@ class Stores:
         for owner, name in self.private:
             names.setdefault(owner, []).append(name)
         for owner, private in names.items():
+            whole = view_fields(owner.object)
             if owner in self.spelled:
-                compute = partial(_compute_unsealed, compute, owner.object, unsealed.setdefault(owner, {}))
+                compute = partial(_compute_unsealed, compute, whole, unsealed.setdefault(owner, {}))
             written = stored.union(self.list_names(owner.object))
-            compute = partial(_compute_and_undo, compute, owner.object, private, written)
+            compute = partial(_compute_and_undo, compute, whole, private, written)
         return compute
 
 
 def _compute_and_undo(
-    compute: Callable[[int], Any], whole: dict[str, Any], private: list[str], written: set[str], n: int
+    compute: Callable[[int], Any], whole: Whole, private: list[str], written: set[str], n: int
 ) -> Any:
     former = whole.copy()
     try:
@@ -93,9 +131,7 @@ def _compute_and_undo(
                 whole[name] = former[name]
 
 
-def _compute_unsealed(
-    compute: Callable[[int], Any], whole: dict[str, Any], unsealed: dict[str, Any], n: int
-) -> Any:
+def _compute_unsealed(compute: Callable[[int], Any], whole: Whole, unsealed: dict[str, Any], n: int) -> Any:
     former = whole.copy()
     try:
         _assign(whole, unsealed)
@@ -108,7 +144,7 @@ def _compute_unsealed(
         _assign(whole, {name: former.get(name, ABSENT) for name in unsealed})
 
 
-def _assign(whole: dict[str, Any], values: dict[str, Any]) -> None:
+def _assign(whole: Whole, values: dict[str, Any]) -> None:
     for name, value in values.items():
         if value is ABSENT:
             whole.pop(name, None)
