@@ -22,6 +22,11 @@ import zlib
 
 import zlb
 
+try:
+    from Cryptodome.Hash import keccak
+except ImportError:  # it has no wheel for this Python
+    keccak = None
+
 ALPHABET, DIGITS, KEY = string.ascii_letters + "_- \\t\\x1c", list("123456789"), bytes(range(250, 190, -3))
 WORDS, PARTS = ["", "a", "0e", "block", "Nonce-17", "x" * 13], (b"\\x00", b"\\x80\\xff", b"salt and pepper")
 PAIRS, VALUES = [b"ab", b"\\x00c", b"d\\xff"], {letter: at for at, letter in enumerate("0123456789abcdef")}
@@ -85,16 +90,18 @@ class Sealed:
 RECORD = {"time": 0.1 + 0.2, "to": 'a"b\\n', "nonce": 0, "rows": [{}, (1,), {2: True}]}
 STORED, SEALED, PAID = {"nonce": 0, "id": "x"}, Sealed(0), Payment("bob")
 CHAIN, NOON = [RECORD, STORED], datetime.datetime(2024, 2, 29, 12, 0, 0, 7)
+ROW, GRID, SPARSE = [7, "id", 0, None], [[1, 2], [3, 4]], frozenset({64, 3, 1025, -8, 17})
 
 
 def reset_state():
     STORED.clear()
     STORED.update(nonce=0, id="x")
     SEALED.nonce, SEALED.hash, PAID.amount = 0, "", 1
+    ROW[:], GRID[1][:] = [7, "id", 0, None], [3, 4]
 
 
 def read_state():
-    return repr((STORED, vars(SEALED), PAID))
+    return repr((STORED, vars(SEALED), PAID, ROW, GRID))
 
 
 def fold(data):
@@ -106,6 +113,24 @@ def fold(data):
 
 def roll(sides):
     return random.randint(1, sides)
+
+
+def spell(number, base=7):
+    return (spell(number // base, base=base) if number >= base else "") + ALPHABET[number % base]
+
+
+def count_paths(steps, weight):
+    if steps <= 1:
+        return weight
+    return sum(count_paths(steps - step, weight * step % 1009) for step in range(1, 3))
+
+
+def weigh(row):
+    return row[0] + 3 * weigh(row[1:]) if row else 0
+
+
+def take_all(row):
+    return row.pop() - take_all(row) if row else 0
 """
 TEXT_PARAMETERS = ", prefix: str = 'ab', salt: bytes = b'\\x00\\xfe'"
 HASHES = ("md5", "md5", "md5", "sha1", "sha256", "sha256", "sha256", "sha512")
@@ -162,6 +187,8 @@ TOPICS = (
     "dicts",
     "stores",
     "bytearrays",
+    "codings",
+    "recursion",
 )
 JSON_OPTIONS = (
     *(
@@ -281,7 +308,12 @@ STRINGS = {
             "json.dumps([PAID, $i], default=vars)",
         ),
     ),
-    "stores": ("str(CHAIN)", "json.dumps(STORED, $j)", "SEALED.as_json()", "str(PAID)"),
+    "codings": (
+        *("base64.b64encode($y).decode()", "base64.urlsafe_b64encode($y).decode().rstrip('=')"),
+        *("base64.b32encode($y).decode().lower()", "$u.encode('$n').decode('$n')"),
+    ),
+    "recursion": ("spell($i % 10**9)",),
+    "stores": ("str(ROW)", "str(CHAIN)", "json.dumps(STORED, $j)", "SEALED.as_json()", "str(PAID)"),
     "bytearrays": ("bytearray($y).hex()",),
 }
 DICTS = {
@@ -326,6 +358,11 @@ BYTES = {
         *("bytes.fromhex($y.hex().upper())", "binascii.unhexlify('00' + $y.hex())", "$u.encode('latin-1')"),
     ),
     "hashes": ("$h.digest()", "$h.copy().digest()[:$z]", "hmac.digest(KEY, $y, 'md5')"),
+    "codings": (
+        *("$u.encode('$n')", "f'\\u20ac{$v}'.encode('$n')", "base64.b64encode($y, b'.\\xff')"),
+        *("base64.b64decode(base64.b64encode($y)[:$z] + b'=' * (n % 3))", "binascii.b2a_base64($y)"),
+        *("base64.urlsafe_b64decode(base64.urlsafe_b64encode($y).decode())", "base64.b16encode($y)"),
+    ),
     "tables": ("PARTS[$i % 3]", "PAIRS[$i % 3] + b'.'", "KEY[$i % 9 :]"),
     "bytearrays": (
         *("bytes(bytearray($y)[$z:] + $y)", "($y + bytearray($w))", "bytes(bytearray([n % 256, 7]).copy())"),
@@ -374,7 +411,10 @@ INTEGERS = {
         "ALPHABET.find($u[:1])",
         "KEY[$i % 20]",
         "ORIGIN.x",
+        "next((one for one in SPARSE if one > $i % 99), -1)",
+        "sum(at * int(one) for at, one in enumerate(ODD)) + max(SPARSE)",
     ),
+    "recursion": ("count_paths($i % 6, $i)", "weigh([$i % 99, n % 7, 3])", "take_all([$i, 5])"),
     "dicts": ("len($d)", "Payment($u).size", "Payment(**{'to': 'x', 'amount': $i}).amount"),
     "bytearrays": ("sum(bytearray($y))", "bytearray($y + b'.')[-1]", "int.from_bytes(bytearray($y[:5]))"),
     "numbers": (
@@ -488,6 +528,15 @@ for step in range(n % 3):
     if step == n % 2:
         former = h
 t = former.hexdigest()[:5]
+
+x = hashlib.pbkdf2_hmac("$k", $y, $y, n % 3 + 1)
+
+x = hashlib.pbkdf2_hmac("$k", b"p" * $l + s.encode(), salt=$y, iterations=2, dklen=$w + 13)
+
+h = keccak.new(digest_bits=256, data=b"p" * $l).update($y)
+t = h.hexdigest()[-9:]
+if n % 9 == 0:
+    h.update(x)
 """,
     "objects": """
 block = Block($u)
@@ -576,6 +625,19 @@ if n % 7 == 3:
 
 STORED["id"] = n
 
+ROW[2] = $i
+t = json.dumps(ROW, $j)
+
+ROW[0], ROW[-1] = $u[:5], n
+t = "".join(map(str, ROW))
+
+GRID[1][0] = $i % 99
+b = GRID[n % 2][n % 4 // 2] + sum(GRID[1][::-1])
+
+if $c:
+    ROW[0] = n % 1000
+b = ROW[0] if n % 2 else len(ROW)
+
 PAID.amount += 1
 """,
     "bytearrays": """
@@ -600,6 +662,19 @@ for at, one in enumerate(data):
     if at == n % 9:
         data += b"+"
 x = hashlib.md5(data).digest()[:5]
+""",
+    "recursion": """
+def descend(k, total):
+    if k <= 0 or $c:
+        return total + b
+    return descend(k // 3, total + $i % 99) - (descend(k % 3 - 1, 1) if k > 3 else 0)
+a = descend(n % 500, a % 7)
+
+def visit(k):
+    nonlocal b
+    b += k == 2
+    return k and visit(k - 1) + 1
+a = visit(n % 4)
 """,
     "random": """
 random.seed($i)
@@ -686,6 +761,8 @@ class Texts:
             "p": SPECIFICATIONS,
             "o": COMPARISONS,
             "j": JSON_OPTIONS,
+            "n": ("utf-16", "utf-16-le", "UTF-16BE", "utf_16_be"),
+            "k": ("md5", "sha1", "sha256", "SHA512", "sha3_256"),
         }
         return rng.choice(choices[sort])
 
@@ -707,6 +784,7 @@ class Texts:
         ]
         if name in RARE_HASHES:
             forms += [f"hashlib.new('ripemd160', {message})", f"hashlib.blake2b({message}, digest_size=16)"]
+            forms += [f"hashlib.new('keccak-256', {message})"] * 2
         return self.pick(depth, *forms)
 
 
