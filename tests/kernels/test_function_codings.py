@@ -41,3 +41,12 @@ def test_python_decides_about_unusual_input(expression):
 def test_base64_calls_the_substitute_of_a_program(monkeypatch):
     monkeypatch.setattr(binascii, "b2a_base64", lambda data, **options: data)
     play("return fold(base64.urlsafe_b64encode(b'%d' % n))", count=2)
+
+
+def test_a_method_is_called_through_its_class():
+    check_compiled("return fold(str.encode(''.join(map(str.upper, hex(n))), 'utf-16'))", 200, 9, "scalar")
+
+
+@pytest.mark.parametrize("call", ["bytes.upper(str(n))", "str.encode()"])
+def test_a_method_of_another_class_raises(call):
+    play(f"return len({call}) + 1", count=2)

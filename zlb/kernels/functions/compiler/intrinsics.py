@@ -46,7 +46,6 @@ from zlb.kernels.functions.compiler.values import (
     Known,
     List,
     Record,
-    SmallSet,
     Value,
     make_int,
     make_record,
@@ -150,7 +149,7 @@ def _measure(flow: Flow, value: Value, /) -> Value:
         return make_int(len(value.constant))
     if value.type.kind is dict:
         return make_int(len(fields.read_all(flow, value)))
-    if isinstance(value.type, SmallSet):
+    if letters.is_made_set(value):
         return letters.measure_set(flow, value)
     if value.type.kind is str and (folded := strings.fold(flow, len, value)):
         return folded

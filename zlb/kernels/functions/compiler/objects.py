@@ -5,7 +5,14 @@ from __future__ import annotations
 import inspect
 from collections import namedtuple
 from functools import partial
-from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, ModuleType, SimpleNamespace
+from types import (
+    FunctionType,
+    GetSetDescriptorType,
+    MemberDescriptorType,
+    MethodDescriptorType,
+    ModuleType,
+    SimpleNamespace,
+)
 from typing import Any, NamedTuple
 
 from zlb.kernels.functions.compiler import fields
@@ -110,7 +117,7 @@ def look_up(flow: Flow, name: str, owner: Value) -> Member:
         flow.give_up(what)
     if name == "__dict__":
         return Member(view_attributes(flow, owner))
-    if kind in (dict, bytearray) or (kind is list and isinstance(owner.type, Instance)):
+    if kind in (dict, bytearray) or (kind in (list, set) and isinstance(owner.type, Instance)):
         flow.give_up(what)
     shared = find_in_class(kind, name)
     if inspect.isdatadescriptor(shared):
@@ -147,6 +154,8 @@ def _bind(flow: Flow, shared: Any, instance: tuple[Value, ...], kind: Value, wha
         return Member(lift(flow, shared), instance)
     if type(shared) in (staticmethod, classmethod) and type(shared.__func__) is FunctionType:
         return Member(lift(flow, shared.__func__), (kind,) if type(shared) is classmethod else ())
+    if type(shared) is MethodDescriptorType and not instance:  # such as `str.encode`
+        return Member(lift(flow, shared))
     if shared is ABSENT or hasattr(type(shared), "__get__"):
         flow.give_up(what)
     return Member(lift(flow, shared))

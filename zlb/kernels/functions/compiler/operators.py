@@ -19,7 +19,6 @@ from zlb.kernels.functions.compiler.values import (
     Letters,
     List,
     Record,
-    SmallSet,
     Text,
     Value,
     make_int,
@@ -124,7 +123,7 @@ def is_contained(flow: Flow, item: Value, container: Value) -> Value:
         return strings.fold(flow, operator.contains, container, item) or scans.contains(flow, container, item)
     if kind is dict and (found := dicts.contains(flow, container, item)):
         return found
-    if isinstance(container.type, SmallSet):
+    if letters.is_made_set(container):
         return letters.contains(flow, container, item)
     if strings.is_text(item) and _has_few_texts(container, item.type.kind):
         equals = [compare(flow, "eq", item, lift(flow, one)) for one in sorted(container.constant)]
@@ -168,7 +167,7 @@ def _test_option(flow: Flow, value: Value) -> str:
         return TRUE if value.constant else FALSE
     if value.type.kind is dict:
         return TRUE if fields.read_all(flow, value) else FALSE
-    if isinstance(value.type, SmallSet):
+    if letters.is_made_set(value):
         return numbers.test(flow, letters.measure_set(flow, value))
     if isinstance(value.type, Text):  # also if it is not ASCII
         return numbers.test(flow, strings.measure(flow, value))

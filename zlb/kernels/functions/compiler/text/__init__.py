@@ -11,6 +11,7 @@ codings.py      the steps of base64 and UTF-16, which coding_library.py has in P
 byte_arrays.py  `bytearray`
 containers.py   `json.dumps`, and `repr` of dicts and lists
 letters.py      `sorted` of a string, and small sets
+listed_sets.py  the sets that change, or have other members
 hashing.py      the padding and the blocks of a hash
 library.py      the functions and classes that are written in Python
 methods.py      tables of the intrinsics

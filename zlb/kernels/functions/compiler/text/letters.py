@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from zlb.kernels.functions.compiler import integers, numbers
+from zlb.kernels.functions.compiler import integers, memory, numbers
 from zlb.kernels.functions.compiler import library as general
-from zlb.kernels.functions.compiler.code import TRUE, Cause
+from zlb.kernels.functions.compiler.code import TRUE
 from zlb.kernels.functions.compiler.constants import lift
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.integers import ONE, ZERO
 from zlb.kernels.functions.compiler.registry import translates
-from zlb.kernels.functions.compiler.text import library, scans, strings, words
+from zlb.kernels.functions.compiler.text import library, listed_sets, scans, strings, words
 from zlb.kernels.functions.compiler.text.words import compute
 from zlb.kernels.functions.compiler.values import Int, Known, Letters, SmallSet, Value, make_int, make_text
 
@@ -54,11 +54,17 @@ def _is_letter(item: object) -> bool:
     return type(item) is str and len(item) == 1 and item.isascii()
 
 
+def is_made_set(value: Value) -> bool:
+    return isinstance(value.type, SmallSet) or listed_sets.is_listed(value)
+
+
 @translates(library.open_set)
 def open_set(flow: Flow, value: Value, /) -> Value:
     """Return a set that the kernel has made, or a global one, as a `SmallSet`."""
     if isinstance(value.type, SmallSet):
         return value
+    if listed_sets.is_listed(value):
+        return flow.inline(library.make_small_set, listed_sets.list_members(flow, value))
     if not isinstance(value.type, Known) or value.type.kind not in (set, frozenset):
         flow.give_up(f"a {value.type.kind.__name__} as a set")
     members = EMPTY_SET
@@ -79,7 +85,7 @@ def add_member(flow: Flow, members: Value, member: Value, /) -> Value:
     is_outside = flow.any(
         integers.compare(flow, "lt", code, ZERO), integers.compare(flow, "ge", code, make_int(MEMBERS))
     )
-    flow.give_up_if(is_outside, OTHER_MEMBER, Cause.UNSUPPORTED)
+    listed_sets.outgrow_if(flow, is_outside, OTHER_MEMBER)
     code = integers.assume(flow, code, 0, MEMBERS - 1)
     number, row = words.narrow(flow, code), list(members.parts)
     bit = compute(flow, "shl", 1, compute(flow, "and", number, 31))
@@ -91,6 +97,8 @@ def add_member(flow: Flow, members: Value, member: Value, /) -> Value:
 
 
 def measure_set(flow: Flow, members: Value) -> Value:
+    if listed_sets.is_listed(members):
+        return memory.measure_list(flow, listed_sets.list_members(flow, members))
     counts = [
         int(word).bit_count() if word.isdigit() else words.call(flow, "ctpop", word) for word in members.parts
     ]
@@ -98,6 +106,8 @@ def measure_set(flow: Flow, members: Value) -> Value:
 
 
 def contains(flow: Flow, members: Value, member: Value) -> Value:
+    if listed_sets.is_listed(members):
+        return flow.inline(library.has_member, members, member)
     return compare_sets(flow, "le", add_member(flow, EMPTY_SET, member), members)
 
 
@@ -130,10 +140,10 @@ def _number_member(flow: Flow, member: Value) -> tuple[Value, int]:
     if isinstance(member.type, Int):
         return integers.demand(flow, numbers.convert(flow, int, member)), 0
     if member.type.kind is not str:
-        flow.give_up(OTHER_MEMBER)
+        listed_sets.outgrow_if(flow, TRUE, OTHER_MEMBER)
     letter = strings.open_text(flow, member)
-    flow.give_up_if(
-        integers.compare(flow, "ne", strings.measure(flow, letter), ONE), OTHER_MEMBER, Cause.UNSUPPORTED
+    listed_sets.outgrow_if(
+        flow, integers.compare(flow, "ne", strings.measure(flow, letter), ONE), OTHER_MEMBER
     )
     return scans.read_code(flow, letter), MEMBERS // 32
 
