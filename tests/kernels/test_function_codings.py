@@ -19,6 +19,7 @@ DATA = "data = (n * 0x9E3779B97F4A7C15 % 2**56).to_bytes(7)[: n % 8]\n"
         "base64.b32encode(data) + base64.b16encode(data) + binascii.b2a_base64(data)",
         "base64.urlsafe_b64decode(base64.b64encode(data, b'-_').decode())",
         "'\\u20ac{}\\U0001f600'.format(n).encode('UTF-16BE') + data.decode('latin-1').encode('utf-16')",
+        "str(bytes(str(n), 'ascii', 'ignore'), errors='replace').encode(errors='ignore')",
         "bytes(str(n), 'utf-16-le').decode('utf-16').encode('utf-16-be').decode('utf_16_be').encode()",
     ],
 )
@@ -31,6 +32,7 @@ def test_codings_are_compiled(expression):
     [
         "base64.b64decode(('QQ==', 'QQ=', 'Q===', 'Q Q=', '', 'QR==', 'QQ', '=QQQ', 'QQ-_')[n % 9])",
         "base64.b64encode(data, b'-')",
+        "data.decode(errors='ignore').encode() + (bytes(data, errors='ignore') if n == 3 else b'')",
         "(b'\\xfe\\xff\\0a', b'a\\0b', b'a\\1', b'\\xff\\xfea\\0', b'')[n % 5].decode('utf-16').encode()",
     ],
 )

@@ -275,6 +275,8 @@ STRINGS = {
     "bytes": (
         "$y.hex()",
         "$u.encode().decode()",
+        "str.encode($u, 'ascii', 'ignore').decode(errors='replace')",
+        "str(bytes($u, 'latin-1', 'replace'), errors='ignore')",
         "str($u.encode(), 'ascii')",
         "binascii.hexlify($y).decode()",
     ),
@@ -505,6 +507,19 @@ parts = [$u[:3]]
 for _ in range(n % 9):
     parts.append(parts[-1] + $u[:4])
 t = parts[-1] + parts[len(parts) // 2]
+""",
+    "letters": """
+seen, rest = set(), $i % 1000
+while rest not in seen:
+    seen.add(rest)
+    rest = rest * rest % 211
+b = len(seen) + rest
+
+seen = {$u[:2], "7"}
+alias, copy = seen, set(seen)
+if $c:
+    alias.add($u[:1])
+a = len(seen) * 9 + len(copy) + ($u[:1] in seen) + (copy <= ODD)
 """,
     "hashes": """
 h = $h

@@ -33,6 +33,8 @@ from zlb.kernels.functions.compiler.values import (
 )
 
 UTF8, BIG, NO = make_text("utf-8"), make_text("big"), make_int(False, bool)
+STRICT = make_text("strict")
+HANDLERS = ("strict", "ignore", "replace", "backslashreplace", "surrogateescape", "surrogatepass")
 UTF16_ORDERS = {"utf_16": sys.byteorder, "utf_16_be": "big", "utf_16_le": "little"}
 ENCODINGS = ("ascii", "latin_1", "utf_8", *UTF16_ORDERS)
 """By the names of their modules in `encodings`."""
@@ -49,8 +51,8 @@ class Field(NamedTuple):
     size: int
 
 
-def encode(flow: Flow, text: Value, /, encoding: Value = UTF8) -> Value:
-    name = _read_encoding(flow, encoding)
+def encode(flow: Flow, text: Value, /, encoding: Value = UTF8, errors: Value = STRICT) -> Value:
+    name = _read_encoding(flow, encoding, errors)
     if name in UTF16_ORDERS:
         return _encode_utf16(flow, text, name)
     is_utf8 = name == "utf_8"
@@ -64,8 +66,8 @@ def encode(flow: Flow, text: Value, /, encoding: Value = UTF8) -> Value:
     return build(flow, bytes, measure(flow, text), read_row(text), text.text.byte_codes)
 
 
-def decode(flow: Flow, data: Value, /, encoding: Value = UTF8) -> Value:
-    name = _read_encoding(flow, encoding)
+def decode(flow: Flow, data: Value, /, encoding: Value = UTF8, errors: Value = STRICT) -> Value:
+    name = _read_encoding(flow, encoding, errors)
     data = open_text(flow, data, bytes)
     if name == "utf_16":
         return flow.inline(coding_library.decode_marked_utf16, data, make_text("".encode(name)))
@@ -202,7 +204,10 @@ def _encode_utf16(flow: Flow, text: Value, name: str) -> Value:
     return data
 
 
-def _read_encoding(flow: Flow, encoding: Value) -> str:
+def _read_encoding(flow: Flow, encoding: Value, errors: Value) -> str:
+    """The handler makes no difference, because compiled code gives up before any error."""
+    if read_option(flow, errors, "an error handler") not in HANDLERS:
+        flow.give_up("this error handler")
     given = read_option(flow, encoding, "an encoding")
     spelling = given.lower().replace("-", "_")
     name = aliases.get(spelling, spelling)

@@ -57,9 +57,13 @@ def convert(conversion: str, flow: Flow, value: Value = EMPTY, /) -> Value:
     return _lay_out(flow, value, Layout())
 
 
-def make_string(flow: Flow, value: Value = EMPTY, /, encoding: Value | None = None) -> Value:
+def make_string(
+    flow: Flow, value: Value = EMPTY, /, encoding: Value | None = None, errors: Value | None = None
+) -> Value:
     """Return the result of `str`."""
-    return convert("s", flow, value) if encoding is None else binary.decode(flow, value, encoding)
+    if encoding is None and errors is None:
+        return convert("s", flow, value)
+    return binary.decode(flow, value, encoding or binary.UTF8, errors or binary.STRICT)
 
 
 def spell_with_prefix(code: str, flow: Flow, number: Value, /) -> Value:
