@@ -751,6 +751,10 @@ class Recursion:
         self._callers.append((self._arguments, self._first, self._room))
         self._arguments, self._first, self._room = arguments, len(self._results), self.count_room(frames)
 
+    def replace(self, arguments: Any, frames: Any) -> None:
+        truncate(self._results, self._first)
+        self._arguments, self._room = arguments, self.count_room(frames)
+
     def is_outermost(self) -> Any:
         return not self._callers
 

@@ -59,16 +59,20 @@ class Attempt:
         self.outer_variables = dict(self.flow.variables)
         self.outer_frames = len(self.flow.frames)
 
-    def call(self, values: dict[str, Value]) -> Value:
-        """Translate a recursive call."""
+    def call(self, values: dict[str, Value], is_tail: bool) -> Value:
+        """Translate a recursive call. A tail call takes the place of its caller, which needs no further attempt."""
         flow, site = self.flow, self.flow.site
         frames = make_int(len(flow.frames) - self.outer_frames)
 
         def descend() -> Value:
             arguments = self.require_portable(make_record(list(values.values())))
             self.require_no_effect()
-            return self.step(library.Recursion.descend, arguments, frames)
+            return self.step(
+                library.Recursion.replace if is_tail else library.Recursion.descend, arguments, frames
+            )
 
+        if is_tail:
+            flow.jump(self.again, descend())
         is_known = operators.test(flow, self.step(library.Recursion.has_result))
         flow.leave_if(flow.negate(is_known), self.again, descend)
         flow.site = site
