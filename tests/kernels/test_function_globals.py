@@ -65,7 +65,8 @@ def test_a_job_undoes_the_stores_in_a_list(tmp_path):
     "body",
     [
         "seen = {n}\nalias = seen\nwhile (n := n * 7 % 300) not in seen:\n    alias.add(n)\nreturn len(seen)",
-        "first = {str(n * k % 13) for k in range(9)}\ncopy = set(first)\ncopy.add('1')\nreturn len(first) + 20 * len(copy)",
+        "first = {str(n * k % 13) for k in range(9)}\ncopy = set(first)\n"
+        "copy.add('1')\nreturn len(first) + 20 * len(copy)",
         "seen = set()\nif n % 3:\n    seen.add(n % 5)\nreturn bool(seen) + 2 * (seen <= {1, 2})",
     ],
     ids=["alias", "copy", "operator"],

@@ -10,7 +10,7 @@ compiled = text_kernels.compiled
 PURE = {
     "linear": "def f(k):\n    return k % 10 + f(k // 10) if k else 1",
     "tree": "def f(k):\n    return f(k % 9 - 1) * 3 - f(k % 9 - 2) if k % 9 > 1 else k",
-    "loop": "def f(k, depth=3):\n    return 1 + sum(f(k // step, depth=depth - 1) * step for step in range(1, depth))",
+    "loop": "def f(k, left=3):\n    return 1 + sum(f(k // at, left=left - 1) * at for at in range(1, left))",
     "tail": "def f(k, total=1):\n    return f(k // 3, total + f(k % 3 - 1)) if k > 0 else total",
     "mutual": "def f(k):\n    return g(k - 1) + 2 if k else 1\ndef g(k):\n    return f(k // 2) * 2 if k else 5",
     "nested": "def g(a, b):\n    return g(b, a % b) if b else a\ndef f(k):\n    return g(k, 12) + f(k // 3) if k else 1",
@@ -106,7 +106,8 @@ def test_python_computes_recursion_with_effects(source):
     [
         "def f(k):\n    return 1 + f(k - 1) if k else 1",
         "def f(k):\n    return 1 + g(k) if k else 1\ndef g(k):\n    return f(k - 2)",
-        "def f(k, left=600):\n    return f(k, left - 1) if left else g(k - 600)\ndef g(k):\n    return g(k - 1) if k > 0 else 1",
+        "def f(k, left=600):\n    return f(k, left - 1) if left else g(k - 600)\n"
+        "def g(k):\n    return g(k - 1) if k > 0 else 1",
         "def f(k):\n    return f(k - 1) if k else 1",
     ],
     ids=["direct", "helper", "nested", "tail"],

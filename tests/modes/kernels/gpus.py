@@ -17,7 +17,6 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 
-
 from tests.modes.kernels.gpu_searches import play_whole
 from tests.modes.kernels.player import count_python_calls, find_fault, load_puzzle, try_call
 from tests.modes.kernels.programs import DrawnKernel, draw_kernel

@@ -39,7 +39,7 @@ def name_package(file: str) -> str | None:
 
 
 def is_installed_original(function: FunctionType) -> bool:
-    """Return whether a function is an installed package's, and nothing that it calls in its module has been replaced."""
+    """Return whether a function is an installed package's, with the original functions and classes around it."""
     namespace = function.__globals__
     named = _select(namespace, frozenset(function.__code__.co_names))
     members = [

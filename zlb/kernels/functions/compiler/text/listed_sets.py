@@ -1,7 +1,7 @@
 """Sets that change, or whose members do not fit a `SmallSet`. Each is an object with the list of its members.
 
-A set begins as a `SmallSet`, which needs no memory. If one does not suffice, the code gives up as if a text had outgrown
-its room, and the next code has listed sets at the sites of all small ones. Neither kind can be iterated.
+A set begins as a `SmallSet`, which needs no memory. If one does not suffice, the code gives up as if a text had
+outgrown its room, and the next code has listed sets at the sites of all small ones. Neither kind can be iterated.
 """
 
 from __future__ import annotations
