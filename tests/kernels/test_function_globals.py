@@ -30,7 +30,7 @@ def test_a_set_has_no_indices():
 @pytest.mark.parametrize(
     "body",
     [
-        "ROW[-2] = n\nreturn fold(json.dumps({'row': ROW}).encode()) + len(ROW)",
+        "ROW[-2] = n\nreturn fold((json.dumps({'row': ROW}) + '{2}'.format(*ROW)).encode()) + len(ROW)",
         "GRID[1][0] = n\nreturn GRID[n % 2][n % 4 // 2] + sum(map(sum, GRID))",
         "row, total = GRID[1], 0\nrow[1] = 5\nfor one in row:\n    row[1] = n + one\n    total += one\nreturn total",
     ],

@@ -25,6 +25,11 @@ def test_keccak_of_hashlib_in_vectors(vectors):
     check_compiled("return fold(hashlib.new('KECCAK-256', n.to_bytes(4)).digest())", vectors=vectors)
 
 
+@NIGHTLY
+def test_each_block_of_a_sponge_on_bit_slices_has_its_own_tables():
+    check_compiled("return fold(hashlib.sha3_256(n.to_bytes(4) + KEY * 7).digest())", vectors="avx2")
+
+
 def test_keccak_of_pycryptodome_is_updated_as_there(keccak):
     body = """
     made = keccak.new(digest_bytes=32, update_after_digest=n % 2).update(b'p' * 132)

@@ -1,13 +1,16 @@
 """Keys, codings, recursion, sets and stored lists are also compiled for GPUs and browsers."""
 
+import hashlib
 from contextlib import closing
 
 import pytest
 
+import zlb
 from tests.kernels import test_function_gpus
 from tests.kernels.text_kernels import draw
 from tests.modes.kernels import browsers, gpus
 from tests.support.node_tab import NODE, NodeTab
+from zlb.drivers.devices.kernel_search import DeviceKernelSearch
 
 pytestmark = pytest.mark.slow
 device = test_function_gpus.device
@@ -41,3 +44,9 @@ def test_a_browser_has_pythons_results(monkeypatch, name):
     browsers.improve_at_once(monkeypatch.setattr)
     with closing(NodeTab()) as tab:
         assert browsers.play(draw_case(name), tab) == COMPILED
+
+
+def test_a_gpu_declines_a_key_beyond_its_budget(device):
+    kernel = zlb.kernel(lambda n: hashlib.pbkdf2_hmac("sha256", b"%d" % n, b"", 1000)[0] == 0)
+    outcome = DeviceKernelSearch(kernel, {}, device).search(0, 0, bytearray(1), 1)
+    assert outcome.obstacle.endswith("zlb cannot compile so many iterations of PBKDF2 for a GPU")

@@ -13,6 +13,9 @@ from zlb.kernels.functions.compiler import fields
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.values import NONE, Instance, Value, make_int, read_constant
 
+ITEMS_MAX = 256
+"""Enough for a block as a list of bytes. Each loop over the list is unrolled."""
+
 
 def is_stored(value: Value) -> bool:
     return isinstance(value.type, Instance) and value.type.kind is list
@@ -47,6 +50,6 @@ def iterate(flow: Flow, consume: Callable[[Value], None], items: Value) -> Value
 
 def write(flow: Flow, items: Value, index: Value, item: Value) -> Value:
     """The index counts from the start, and is valid."""
-    if read_constant(index) is None or measure(items) > fields.FIELDS_MAX:
+    if read_constant(index) is None or measure(items) > ITEMS_MAX:
         flow.give_up("a change of a global list that is long, or at an index that varies")
     return fields.write(flow, items, str(index.bounds.lo), item)

@@ -105,7 +105,11 @@ def define_core(name: str, sha: str, inputs: tuple[int | None, ...], lanes: int)
 def format_definitions(module: ir.Module, name: str) -> str:
     """Return a module's function and tables. The names of the tables begin with the routine's, to be unique."""
     kept = (line for line in str(module).splitlines() if not line.startswith(("target ", "declare ", ";")))
-    return "\n".join(kept).replace('@"constants"', f"{name}.constants").replace('@"sums"', f"{name}.sums")
+    text = "\n".join(kept)
+    for table in module.global_values:
+        if isinstance(table, ir.GlobalVariable):
+            text = text.replace(table.get_reference(), f"{name}.{table.name}")
+    return text
 
 
 def _list_quads(sha: str) -> list[tuple[int, ...]]:

@@ -8,6 +8,8 @@ from functools import partial
 from itertools import takewhile
 
 from zlb.kernels.functions.compiler import integers, sha_routines
+from zlb.kernels.functions.compiler.budget import BUDGET
+from zlb.kernels.functions.compiler.code import Cause
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.registry import translates
 from zlb.kernels.functions.compiler.routines import (
@@ -24,6 +26,8 @@ from zlb.kernels.hashes.functions.hash_function import HashFunction, compress
 
 CRC_WORDS_MAX = 8
 """Each varying word of a linear CRC takes 128 instructions."""
+BLOCK_OVERHEAD = 400
+"""The instructions that pad a block and read its digest, at most."""
 
 
 @translates(library.compute_digest)
@@ -74,6 +78,15 @@ def count_block_bytes(flow: Flow, algorithm: Value, /) -> Value:
 @translates(library.count_digest_bytes)
 def count_digest_bytes(flow: Flow, algorithm: Value, /) -> Value:
     return make_int(FUNCTIONS[strings.read_option(flow, algorithm, "a hash")].digest_bytes)
+
+
+@translates(library.require_short)
+def require_short(flow: Flow, algorithm: Value, blocks: Value, /) -> Value:
+    if flow.budget:
+        size = SIZES[FUNCTIONS[strings.read_option(flow, algorithm, "a hash")]] + BLOCK_OVERHEAD
+        is_long = integers.compare(flow, "gt", blocks, make_int(BUDGET // size))
+        flow.give_up_if(is_long, "so many iterations of PBKDF2", Cause.UNSUPPORTED)
+    return NONE
 
 
 @translates(library.compute_fixed_crc)
