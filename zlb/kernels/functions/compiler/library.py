@@ -712,12 +712,11 @@ def copy_array(array: Any, /) -> Any:
 # Recursion
 
 
-def push(items: Any, item: Any) -> None:
-    """Append to a list whose texts may grow with each item."""
-
-
 class Recursion:
     """The stack of a function that calls itself. See `recursion.py`."""
+
+    _latest: Any
+    """The last result that is known. Most calls need no other, so it joins `_results` only before a further call."""
 
     def __init__(self, arguments: Any, room: Any) -> None:
         self._arguments = arguments
@@ -726,20 +725,20 @@ class Recursion:
         self._callers: Any = []
         self._results: Any = []
         """Those of the calls that each caller has made so far, and then those of the present call."""
-        self._first = self._next = 0
-        """The places of the present call's first result, and of the one that its attempt needs next."""
+        self._first = self._next = self._end = 0
+        """The places of the present call's results: its first, the one that its attempt needs next, and their end."""
 
     def begin(self) -> Any:
         self._next = self._first
         return self._arguments
 
     def has_result(self) -> Any:
-        return self._next < len(self._results)
+        return self._next < self._end
 
     def take_result(self) -> Any:
-        result = self._results[self._next]
-        self._next = (self._next + 1) & PLACE_MASK
-        return result
+        place = self._next
+        self._next = (place + 1) & PLACE_MASK
+        return self._latest if self._next == self._end else self._results[place]
 
     def count_room(self, frames: Any) -> Any:
         room = self._room - frames
@@ -748,19 +747,20 @@ class Recursion:
         return room & PLACE_MASK
 
     def descend(self, arguments: Any, frames: Any) -> None:
+        if self._first < self._end:
+            truncate(self._results, self._end - 1)
+            self._results.append(self._latest)
         self._callers.append((self._arguments, self._first, self._room))
-        self._arguments, self._first, self._room = arguments, len(self._results), self.count_room(frames)
+        self._arguments, self._first, self._room = arguments, self._end, self.count_room(frames)
 
     def replace(self, arguments: Any, frames: Any) -> None:
-        truncate(self._results, self._first)
-        self._arguments, self._room = arguments, self.count_room(frames)
+        self._arguments, self._end, self._room = arguments, self._first, self.count_room(frames)
 
     def is_outermost(self) -> Any:
         return not self._callers
 
     def ascend(self, result: Any) -> None:
-        truncate(self._results, self._first)
-        push(self._results, result)
+        self._latest, self._end = result, (self._first + 1) & PLACE_MASK
         self._arguments, self._first, self._room = self._callers[-1]
         truncate(self._callers, len(self._callers) - 1)
 
