@@ -28,6 +28,15 @@ IMPURE = {
                 return g(k - 1) if k else 0
             return g(k) + count
     """,
+    "before a tail call": """
+        def g(k, block):
+            if not k:
+                return block.nonce + 1
+            block.nonce += 1
+            return g(k - 1, block)
+        def f(k):
+            return g(k, Block(""))
+    """,
     "append": """
         def g(k, row):
             row.append(k)
@@ -90,6 +99,19 @@ IMPURE = {
 @pytest.mark.parametrize("source", PURE.values(), ids=PURE)
 def test_recursion_is_compiled(source):
     check_compiled("return abs(f(n))", count=40, outside=source, vectors="scalar")
+
+
+def test_a_property_that_a_last_call_reads_is_no_tail_call():
+    source = """
+    @dataclasses.dataclass
+    class Node:
+        size: int
+    def read_size(node):
+        return dataclasses.asdict(LEAF) if node is ROOT else 5
+    ROOT, LEAF = Node(0), Node(0)
+    Node.size = property(read_size)
+    """
+    play("return 1 + isinstance(ROOT.size, dict)", count=2, outside=source, vectors="scalar")
 
 
 def test_lanes_recur_to_different_depths():
