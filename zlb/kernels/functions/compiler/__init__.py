@@ -29,6 +29,7 @@ docs/internals/compiler.md follows one kernel through it. From the bottom up:
     fields.py        the fields of objects and dicts; stores.py says which of a global's may be variables
     objects.py       attributes and methods; data_classes.py has the generated ones
     dicts.py         dicts with constant keys
+    global_lists.py  the global lists in which a kernel stores
     text/            strings, bytes and hashes
     twister.py       seeded `random`
     library.py       built-in functions that are written in Python, and translated like the user's
@@ -37,6 +38,7 @@ docs/internals/compiler.md follows one kernel through it. From the bottom up:
     scopes.py        names
     expressions.py   the walk over the syntax tree, with statements.py, generators.py and calls.py
     candidates.py    the word or the tuple that an index stands for
+    recursion.py     functions that call themselves, as loops
     program.py       repeats that walk until no type changes
     vectors/         rewrites the result, so that each lane of a vector tests one integer
     module.py        adds the search loop; threads.py does that for a GPU, and budget.py bounds its loops

@@ -16,6 +16,8 @@ from zlb.kernels.functions.compiler.registry import translates, translates_metho
 
 MISSING = object()
 """The default of an argument for which None is a value."""
+PLACE_MASK = 2**32 - 1
+"""It changes no place in a list, but tells the compiler that such a number cannot overflow."""
 
 
 def unsupported(what: str) -> Any:
@@ -24,6 +26,10 @@ def unsupported(what: str) -> Any:
 
 def as_sequence(value: Any) -> Any:
     """Return a value whose items have the indices from 0, or give up."""
+
+
+def fix_order(items: Any) -> Any:
+    """Return a global set as a tuple, and any other value as it is."""
 
 
 def list_keys(keyed: Any) -> Any:
@@ -36,6 +42,10 @@ def list_values(mapping: Any) -> Any:
 
 def delete_item(items: Any, index: Any) -> None:
     """Remove an item of a list. The index counts from the start, and is valid."""
+
+
+def truncate(items: Any, length: Any) -> None:
+    """Shorten a list to that length."""
 
 
 def allocate_items(items: Any, length: Any) -> None:
@@ -360,7 +370,7 @@ def keep(generator: Any) -> Any:
 def require_iterable(items: Any) -> Any:
     """A built-in iterator checks its arguments at once. So it is no generator, but returns one."""
     if not is_iterator(items) and type(items) is not dict:
-        as_sequence(items)
+        as_sequence(fix_order(items))
     return items
 
 
@@ -370,7 +380,7 @@ def make_iterator(items: Any, /) -> Any:
         return keep(items)
     if type(items) is dict:
         unsupported("an iterator over a dict")
-    return keep(go_through(as_sequence(items)))
+    return keep(go_through(as_sequence(fix_order(items))))
 
 
 def go_through(items: Any) -> Any:
@@ -419,7 +429,7 @@ def count_up(number: Any, step: Any) -> Any:
 def pair_items(first: Any, second: Any, /) -> Any:
     if is_iterator(second):
         return pair_with_iterator(require_iterable(first), keep(second))
-    return pair_with_sequence(require_iterable(first), as_sequence(second))
+    return pair_with_sequence(require_iterable(first), as_sequence(fix_order(second)))
 
 
 def pair_with_iterator(first: Any, second: Any) -> Any:
@@ -697,6 +707,62 @@ def make_array(items: Any, /, dtype: Any = None) -> Any:
 @translates_method("copy", np.ndarray)
 def copy_array(array: Any, /) -> Any:
     return make_array(array)
+
+
+# Recursion
+
+
+class Recursion:
+    """The stack of a function that calls itself. See `recursion.py`."""
+
+    _latest: Any
+    """The last result that is known. Most calls need no other, so it joins `_results` only before a further call."""
+
+    def __init__(self, arguments: Any, room: Any) -> None:
+        self._arguments = arguments
+        self._room = room
+        """The frames that Python certainly has left."""
+        self._callers: Any = []
+        self._results: Any = []
+        """Those of the calls that each caller has made so far, and then those of the present call."""
+        self._first = self._next = self._end = 0
+        """The places of the present call's results: its first, the one that its attempt needs next, and their end."""
+
+    def begin(self) -> Any:
+        self._next = self._first
+        return self._arguments
+
+    def has_result(self) -> Any:
+        return self._next < self._end
+
+    def take_result(self) -> Any:
+        place = self._next
+        self._next = (place + 1) & PLACE_MASK
+        return self._latest if self._next == self._end else self._results[place]
+
+    def count_room(self, frames: Any) -> Any:
+        room = self._room - frames
+        if room < 0:
+            unsupported("such deep recursion")
+        return room & PLACE_MASK
+
+    def descend(self, arguments: Any, frames: Any) -> None:
+        if self._first < self._end:
+            truncate(self._results, self._end - 1)
+            self._results.append(self._latest)
+        self._callers.append((self._arguments, self._first, self._room))
+        self._arguments, self._first, self._room = arguments, self._end, self.count_room(frames)
+
+    def replace(self, arguments: Any, frames: Any) -> None:
+        self._arguments, self._end, self._room = arguments, self._first, self.count_room(frames)
+
+    def is_outermost(self) -> Any:
+        return not self._callers
+
+    def ascend(self, result: Any) -> None:
+        self._latest, self._end = result, (self._first + 1) & PLACE_MASK
+        self._arguments, self._first, self._room = self._callers[-1]
+        truncate(self._callers, len(self._callers) - 1)
 
 
 # For intrinsics, which reach the translation of a call only through a function
