@@ -96,7 +96,7 @@ def test_the_create2_kernel_has_the_best_salt_of_its_plain_loop(
     pytest.importorskip("Cryptodome")
     environment = environment | {"ZLB_STATE_DIR": str(tmp_path / "state")}
     example = root / "examples/create2_zeros.py"
-    search = "submit", "--algo", example, "--range", ":500", "--all", "--local"
+    search = "submit", "--algo", example, "--range", ":500", "--best", "--local"
     said = subprocess.check_output(
         [sys.executable, "-m", "zlb", *search], env=environment, text=True, timeout=120
     )

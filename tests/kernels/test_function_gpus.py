@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 import zlb
-from tests.kernels.test_ranking import list_records
 from tests.modes.kernels import gpus
 from tests.modes.kernels.player import count_python_calls
 from tests.modes.kernels.programs import draw_kernel
+from tests.support.rankings import list_records
 from tests.support.waiting import wait_until
 from zlb.core.work import Bar, Searched
 from zlb.drivers.devices.kernel_search import DeviceKernelSearch

@@ -1,13 +1,13 @@
 """Runs of a ranked search, against a running maximum."""
 
 import hashlib
-import math
 from random import Random
 
 import numpy as np
 import pytest
 
 import zlb
+from tests.support.rankings import list_records
 from zlb.kernels import KernelError, load_kernel
 from zlb.kernels.function_kernel import prepare_promptly
 from zlb.kernels.interface import Bar, Pattern
@@ -24,10 +24,6 @@ ORDERS = {
 def run(search, integers, floor=0, keeps_all=True, hits_max=4096, patterns=()):
     arguments = integers.start, integers.stop, np.zeros(1, np.uint8), hits_max, patterns
     return run_search(search, *arguments, Bar(floor, keeps_all))
-
-
-def list_records(key, integers, highest=-math.inf):
-    return [(highest := value, n)[1] for n in integers if (value := key(n)) > highest]
 
 
 def md5(n):

@@ -7,13 +7,19 @@ import signal
 import pytest
 
 import zlb
-from tests.kernels.test_ranking import list_records, short
 from tests.support.processes import read_hint
+from tests.support.rankings import list_records
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 SIZE = 200_000
 PUZZLE = "import zlb\n@zlb.kernel\ndef short(n):\n    return n * 7919 % 100_003\n"
+
+
+def short(n):
+    return n * 7919 % 100_003
+
+
 RECORDS = list_records(short, range(SIZE), highest=0)
 
 
