@@ -85,7 +85,7 @@ def hashed(n):
 
 
 def rising(n):
-    return n // 3
+    return n // 3 if n % 1000 != 998 else len(format(n, ",")) * 2000 // (n // 4000 + 1)
 
 
 def whole_floats(n):
@@ -103,10 +103,18 @@ def test_a_function_has_its_records_and_its_best(function):
     integers = range(5, 9000)
     records = list_records(function, integers, highest=0)
     assert [hit.n for hit in run(search, integers).hits] == records
-    assert [hit.n for hit in run(search, integers, keeps_all=False).hits] == records[-1:]
+    only_best = zlb.kernel(function).rank(keeps_only_best=True).prepare({})
+    assert [hit.n for hit in run(only_best, integers, keeps_all=False).hits] == records[-1:]
     assert run(search, integers, hits_max=3).stopped_at == records[2] + 1
     above = search.search(5, 9000, np.zeros(1, np.uint8), 9000, floor=int(function(records[-1])) - 1)
     assert [hit.n for hit in above.hits] == [n for n in integers if function(n) == function(records[-1])]
+
+
+@pytest.mark.slow
+def test_rising_results_do_not_leave_compiled_code():
+    search = zlb.kernel(lambda n: n).rank(keeps_only_best=True).prepare({})
+    found = search.search(0, 10**6, np.zeros(1, np.uint8), 4096)
+    assert (found.stopped_at, found.hits[-1].n) == (10**6, 10**6 - 1)
 
 
 @pytest.mark.slow
@@ -115,4 +123,4 @@ def test_a_fraction_is_refused_instead_of_cut_off():
         return 9.0 if n < 700 else 1.5
 
     with pytest.raises(KernelError, match=r"returned 1\.5; to find the best result, return an integer"):
-        run(prepare_promptly(zlb.kernel(halves), {}, is_ranked=True), range(1000))
+        run(prepare_promptly(zlb.kernel(halves), {}, keeps_all=True), range(1000))

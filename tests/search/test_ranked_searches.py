@@ -63,6 +63,15 @@ def test_an_interrupted_search_names_its_best_and_continues_from_it(submit, zlb)
     assert zlb(*command).integers[0] == first.integers[-1]
 
 
+def test_the_command_that_continues_a_kernel_refuses_an_edit_to_its_globals(submit, zlb, tmp_path):
+    source = "import zlb\nLIMIT = 200\n@zlb.kernel\ndef low(n):\n    return n if n < LIMIT else 0\n"
+    (tmp_path / "low.py").write_text(source)
+    first = submit(f"--algo={tmp_path / 'low.py'}", "--best", "--range=0:2**62", "--timeout=1s")
+    (tmp_path / "low.py").write_text(source.replace("200", "20000"))
+    second = zlb(*read_hint(first.err)[0])
+    assert second.code == 2 and "LIMIT" in second.err
+
+
 @pytest.mark.parametrize(
     ("kernel", "options", "message"),
     [
@@ -87,6 +96,8 @@ def test_trackers_keep_the_best_and_the_records(cluster, algo):
     next(peer for peer in peers if peer.node == coordinator).end(signal.SIGTERM)
     wait_until(lambda: cluster.job(best)["epoch"] > 1)
     cluster("cancel", best)
+    timed = cluster("wait", cluster.submit("--range=0:1000T", "--best", "--deadline=3s"))
+    assert timed.code == (0 if timed.integers else 4) and "timeout" in timed.err
     status = cluster.job(best)["best"]
     assert status["digest"] <= before["digest"] and f"best    {status['n']}, " in cluster("status", best).out
     digests = [negated_digest(n) for n in cluster("result", best).integers]

@@ -58,6 +58,7 @@ from zlb.membership.grid_target import GridTarget
 from zlb.protocols.search.coordinator.job_warnings import JobWarnings
 from zlb.protocols.search.verification.credit import OTHERS
 from zlb.protocols.tracker.commands import (
+    DEADLINE_PASSED,
     OPEN,
     Accusation,
     Denied,
@@ -516,10 +517,11 @@ class TrackedSearch(OpenSearch):
 
 
 def _describe_end(line: JobLine, credit: list[CreditLine]) -> JobEnded:
+    is_timeout = (line.status, line.detail) == (Status.CANCELLED, DEADLINE_PASSED)
     return JobEnded(
         job=JobId(line.job),
         status=line.status.value,
-        detail=humanize.text(line.detail),
+        detail=TIMEOUT if is_timeout else humanize.text(line.detail),
         hits=line.hits,
         done=line.done,
         tested=line.tested,

@@ -28,7 +28,8 @@ from zlb.core.job_summary import JobSummary
 from zlb.core.limits import CREDITED_TOLD_MAX, HIT_DIGEST_BYTES, SECOND, STATUS_HITS_MAX
 from zlb.core.load import Load
 from zlb.core.machine_names import merge_visitors, name_nodes, short_name
-from zlb.core.work import find_task_name
+from zlb.core.work import find_task_name, score_result
+from zlb.kernels.hashes.functions.registry import HASHES
 from zlb.membership.added_hosts import AddedHost
 from zlb.nodes.dashboard import Observation, ReportedJob, ReportedNode
 from zlb.nodes.observer import PeerWatched
@@ -465,7 +466,7 @@ class SnapshotBuilder:
             "speed": speed,
             "eta_s": (line.size - line.done) / speed if speed and state.state is State.RUNNING else None,
             "last_hits": hit_fields(((n, digest[:HIT_DIGEST_BYTES]) for n, digest in hits), goal),
-            "best": hit_fields([line.best], goal)[0] if line.best else None,
+            "best": _describe_best(line, goal),
             "goal": goal.description,
             "task": find_task_name(line.kernel),
             "calls": None,
@@ -557,6 +558,13 @@ def _add_titles(peers: list[Row]) -> None:
     for peer in peers:
         is_machine = peer["name"] == humanize.shorten(peer["node"])
         peer["title"] = names[peer["node"]] if is_machine else peer["name"]
+
+
+def _describe_best(line: JobLine, goal: JobGoal) -> Row | None:
+    if line.best is None:
+        return None
+    (row,) = hit_fields([line.best], goal)
+    return row if line.kernel in HASHES else row | {"result": str(score_result(line.best[1]))}
 
 
 def hit_fields(hits: Iterable[tuple[int, bytes]], goal: JobGoal) -> list[Row]:

@@ -272,7 +272,8 @@ def search_slice(
     hits_max: int,
     patterns: Sequence[tuple[int, int]],
     kernel_version: str = "",
-    *bar: Any,
+    floor: int = 0,
+    keeps_all: bool | None = None,
 ) -> tuple[int, tuple[tuple[int, bytes], ...], int, tuple[tuple[int, ...], ...]]:
     """Search a range, in a process of an engine. `number` differs for each call, as some engines cache results."""
     import numpy as np
@@ -283,18 +284,19 @@ def search_slice(
 
     if why := explain_other_version(kernel, kernel_version):
         raise KernelError(f"an engine's worker {why}")
-    prepared = _prepare(kernel, params, bool(bar))
+    prepared = _prepare(kernel, params, keeps_all)
     began = time.perf_counter_ns()
     sampled = [Pattern(*one) for one in patterns]
     stop_flag = np.zeros(1, np.uint8)
-    found = run_search(prepared, start, stop, stop_flag, hits_max, sampled, Bar(*bar) if bar else None)
+    bar = None if keeps_all is None else Bar(floor, keeps_all)
+    found = run_search(prepared, start, stop, stop_flag, hits_max, sampled, bar)
     return found.stopped_at, tuple(Hits.of(found.hits).pairs()), time.perf_counter_ns() - began, found.samples
 
 
 @lru_cache(KERNELS_MAX)
-def _prepare(kernel: str, params: bytes, is_ranked: bool) -> Any:
+def _prepare(kernel: str, params: bytes, keeps_all: bool | None) -> Any:
     from zlb.kernels import load_kernel
     from zlb.kernels.function_kernel import prepare_promptly
     from zlb.wire import values
 
-    return prepare_promptly(load_kernel(kernel), values.unpack(params), is_ranked)
+    return prepare_promptly(load_kernel(kernel), values.unpack(params), keeps_all)

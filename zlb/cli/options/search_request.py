@@ -177,7 +177,7 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
         checkpoint=flags.checkpoint,
         header=header,
     )
-    if flags.checkpoint:
+    if flags.checkpoint or (rule.is_ranked and not flags.detach):  # then an interrupt saves one unasked
         from zlb.api.kernel_digests import digest_kernel
 
         request = request._replace(code=digest_kernel(kernel, flags.if_changed))

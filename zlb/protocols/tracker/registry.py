@@ -567,10 +567,11 @@ class Registry:
         return None
 
     def _expire(self) -> None:
-        """Fail jobs whose deadline has passed."""
+        """Fail jobs whose deadline has passed. A search for the best has its result by then."""
         for job, entry in list(self.open_jobs.items()):
             if entry.spec.within_ns and entry.submitted_at + entry.spec.within_ns < self.time_ns:
-                self._end(job, entry, Status.FAILED, DEADLINE_PASSED)
+                status = Status.CANCELLED if entry.spec.rule is StopRule.BEST else Status.FAILED
+                self._end(job, entry, status, DEADLINE_PASSED)
 
     def _end(self, job: JobId, entry: JobEntry, status: Status, detail: str) -> None:
         entry.status = status

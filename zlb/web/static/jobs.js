@@ -133,9 +133,10 @@ export function drawJob(card, job, canChange) {
   const when = [(job.name || job.task) && job.job, job.submitted && format.date(job.submitted)];
   show(find(".when", card), when.filter(Boolean).join(" · "));
   find(".uncollected", card).hidden = !job.uncollected || isOpen(job);
-  const answer = job.status === "found" && job.hits === "1" ? job.last_hits[0] : job.best;
+  const answer = job.status === "found" && job.hits === "1" ? job.last_hits[0] : undefined;
   if (job.calls?.failed) show(find(".answer", card), `${format.exact(job.calls.failed)} failed`, "answer bad");
-  else show(find(".answer", card), answer ? `${job.best ? "best: " : ""}${answer.text ?? answer.n}` : "", "answer");
+  else if (job.best) show(find(".answer", card), describeBest(job.best), "answer");
+  else show(find(".answer", card), answer ? (answer.text ?? answer.n) : "", "answer");
   if (find(".state", card).textContent !== job.label) show(find(".notice", card), "");
   show(find(".state", card), job.label, `state ${isOpen(job) ? job.state : job.status}`);
   card.classList.toggle("troubled", Boolean(job.calls?.failed));
@@ -304,4 +305,9 @@ function bindButtons(card, job, canChange) {
     Object.assign(document.createElement("a"), { href, download: `${job.job}.tsv` }).click();
     URL.revokeObjectURL(href);
   });
+}
+
+/** @param {Hit} hit */
+function describeBest(hit) {
+  return `best: ${hit.text ?? hit.n}${hit.result ? ` → ${hit.result}` : ""}`;
 }

@@ -202,6 +202,7 @@ def test_a_successor_knows_the_hit_to_beat(rule, saved):
     save(office)
     office.report(*office.lease(want=2, sequence=3), sequence=4)
     save(office)
+    save(office)  # records wait for samples
     assert list(office.registry.jobs[J].hits) == saved
     assert msgspec.msgpack.decode(office.registry.snapshot())["format"] == 4
     view = c.unpack_result(queries.answer(office.registry, c.pack(queries.WatchJob(J, 0)), 0))[1]

@@ -17,6 +17,7 @@ from zlb.core.work import NO_RANKING, Bar, Hit, Oracle, SearchJob, StopRule, sco
 from zlb.kernels.ranking import Improvements
 from zlb.protocols.search.coordinator.checkpoints import ResumedState
 from zlb.protocols.search.coordinator.coordinator import Coordinator
+from zlb.protocols.search.coordinator.ranked_hits import HOLD_NS
 from zlb.wire.messages import JobClosed, JobSpec, LeaseGrant, LeaseReport, TaskTransfer, WireHit, WireInterval
 
 BEST, RECORDS = StopRule.BEST, StopRule.RECORDS
@@ -138,6 +139,29 @@ def test_a_cheat_that_is_caught_late_fails_the_job_only_if_it_has_hidden_a_recor
         play.search(B, *play.lease(B))
     play.save()
     assert play.core.ended.status == status and (15 in play.saved_done) == (status == "complete")
+
+
+def test_a_record_waits_while_samples_may_still_catch_a_cheat():
+    play = Play(RECORDS, dict.fromkeys(range(40), 1) | {5: 3, 15: 2})
+    play.core.config = replace(play.config, verify=Method.SHARES)
+    play.search(A, *play.lease(A), hits=[Hit(0, play.check(0))])
+    play.search(B, *play.lease(B))
+    play.do(play.core.on_tick(HOLD_NS))
+    play.search(A, *play.lease(A), hits=[Hit(23, b"false")])
+    play.do(play.core.on_tick(2 * HOLD_NS))
+    assert play.announced == []
+    play.search(B, *play.lease(B))
+    for ticks in 3, 4:
+        play.do(play.core.on_tick(ticks * HOLD_NS))
+    assert [hit.n for hit in play.announced] == [0, 5] and play.core.ended is None
+
+
+def test_a_cancelled_search_announces_the_records_that_wait_for_samples():
+    play = Play(RECORDS, dict.fromkeys(range(40), 1))
+    play.core.config = replace(play.config, verify=Method.SHARES)
+    play.search(A, *play.lease(A))
+    play.do(play.core.on_cancel(0, "timeout"))
+    assert [hit.n for hit in play.announced] == [0] and play.core.ended.hits == 1
 
 
 def test_a_worker_of_an_older_release_gets_no_lease():

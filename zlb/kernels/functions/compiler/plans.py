@@ -28,6 +28,8 @@ class Plan:
     """Those that the code is given."""
     is_ranked: bool = False
     """Whether the loop reports only the results above a floor, which it gets with each call."""
+    keeps_only_best: bool = False
+    """Whether it may also leave out a result that a later one beats. A GPU's threads cannot."""
 
     @property
     def has_checksum(self) -> bool:

@@ -15,7 +15,11 @@ from operator import attrgetter
 
 from zlb.core.ids import NodeId
 from zlb.core.interval_set import IntervalSet
+from zlb.core.limits import SECOND
 from zlb.core.work import Hit, Score
+
+HOLD_NS = 2 * SECOND
+"""Samples catch a cheat only after some reports, and a record cannot be taken back. So it waits at least this long."""
 
 
 def rank(score: Score, hit: Hit) -> tuple[int, int]:
@@ -35,6 +39,9 @@ class Records:
         """Those that wait, each with its digest and its finder."""
         self._heap: list[int] = []
         """The keys of `_candidates`, without one that has caused the `failure`."""
+        self._aged = self._aging = 0
+        """All below these was done `HOLD_NS` before `_aging_since`, and at that time. Both fall if work is undone."""
+        self._aging_since = 0
 
     @property
     def waiting(self) -> Collection[int]:
@@ -55,13 +62,17 @@ class Records:
             else:
                 heappush(self._heap, n)
 
-    def release(self, wanted: IntervalSet, done: IntervalSet) -> list[tuple[int, Hit | None, NodeId]]:
-        """Judge each candidate up to which all is done. Return its integer, the record if it is one, and its finder."""
-        if not self._heap or self.failure:
-            return []
-        frontier = _find_frontier(wanted, done)
+    def hold_back(self, now: int, frontier: int) -> int:
+        """Return the part of `frontier` that has been done for `HOLD_NS`."""
+        self._aged, self._aging = min(self._aged, frontier), min(self._aging, frontier)
+        if now >= self._aging_since + HOLD_NS:
+            self._aged, self._aging, self._aging_since = self._aging, frontier, now
+        return self._aged
+
+    def release(self, frontier: int) -> list[tuple[int, Hit | None, NodeId]]:
+        """Judge each candidate below `frontier`. Return its integer, the record if it is one, and its finder."""
         judged: list[tuple[int, Hit | None, NodeId]] = []
-        while self._heap and self._heap[0] < frontier:
+        while self._heap and self._heap[0] < frontier and not self.failure:
             n = heappop(self._heap)
             digest, finder = self._candidates.pop(n)
             record = Hit(n, digest) if self._score(digest) > self.find_floor(n) else None
@@ -71,7 +82,7 @@ class Records:
         return judged
 
 
-def _find_frontier(wanted: IntervalSet, done: IntervalSet) -> int:
+def find_frontier(wanted: IntervalSet, done: IntervalSet) -> int:
     """Return the lowest wanted integer that is not done, or else the end of the range."""
     finished = iter(done)
     for start, stop in wanted:
