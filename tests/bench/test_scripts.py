@@ -41,6 +41,7 @@ PARTS = {
     "balance": ("--tasks", "100", "--seconds", "0.01", "--peers", "4", "--simulated", "10"),
     "serving": ("--requests", "100"),
     "named_tasks": NO_TIME,
+    "candidates": ("cubes", "--seconds", "0.001"),
     "checking": ("--seconds", "0.01"),
     "bulk": ("--only", "loopback"),
     "distant_peer": ("--rtt-ms", "10"),
@@ -88,6 +89,7 @@ PARTS = {
     "tracker": ("--only", "zlb", "--match", "failover"),
     "unequal_peers": ("--slots", "1", "--seconds", "0.01", "--megabytes", "150"),
     "web": ("kernel", "drawing"),
+    "best": ("sha256",),
     "whole_search": ("--power", "16", "--words", "2000"),
 }
 """What is run of those that would take long, and how long at least where nothing is measured otherwise."""

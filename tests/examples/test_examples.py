@@ -83,13 +83,20 @@ def test_a_sentence_names_its_own_hash(root: Path, environment: dict[str, str], 
     assert hashlib.sha256(sentence.encode()).hexdigest()[:3] == sentence[-4:-1]
 
 
+@pytest.mark.parametrize(("name", "end"), [("lowest_hash", "dcc74\n"), ("collatz_records", "52527 77031\n")])
+def test_a_ranked_search_agrees_with_its_plain_loop(root, environment, tmp_path, name, end):
+    environment = environment | {"ZLB_STATE_DIR": str(tmp_path / "state")}
+    command = sys.executable, root / "examples" / f"{name}.py"
+    assert subprocess.check_output(command, env=environment, text=True, timeout=120).endswith(end)
+
+
 def test_the_create2_kernel_has_the_best_salt_of_its_plain_loop(
     root: Path, environment: dict[str, str], tmp_path: Path
 ) -> None:
     pytest.importorskip("Cryptodome")
     environment = environment | {"ZLB_STATE_DIR": str(tmp_path / "state")}
     example = root / "examples/create2_zeros.py"
-    search = "submit", "--algo", example, "--range", ":500", "--all", "--local"
+    search = "submit", "--algo", example, "--range", ":500", "--best", "--local"
     said = subprocess.check_output(
         [sys.executable, "-m", "zlb", *search], env=environment, text=True, timeout=120
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from zlb.cli.options.block_headers import TESTS_MAX, find_wrong_order, integer_spans
+from zlb.cli.options.candidate_ranges import assign_ranges, describe_overlap
 from zlb.cli.options.digest_lists import read_digest_file, suggest_hash
 from zlb.cli.options.kernel_params import merge_params
 from zlb.cli.options.reachable_peers import select_target
@@ -148,7 +149,11 @@ def refuse_conflicts(flags: SubmitFlags) -> None:
 def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest, str]:
     """Return what is to be searched, and a warning if it is probably not what the user meant. See `place_request`."""
     kernel, name, params = choose_kernel(flags)
-    ranges, overlapped = merge(flags.range or (choose_default_span(params, isinstance(kernel, HashKernel)),))
+    try:
+        params, chosen = assign_ranges(kernel, params, flags.range)
+        ranges, overlapped = merge(chosen or (choose_default_span(params, isinstance(kernel, HashKernel)),))
+    except KernelError as error:
+        raise click.UsageError(str(error)) from None
     header = None
     spans = ranges
     if flags.header is not None:
@@ -156,7 +161,8 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
         if flags.roll_version is not None:
             spans = integer_spans(header, ranges)
     try:
-        request = SearchRequest.create(target, flags.file_kernel or name, params, spans)
+        rule, _ = choose_stop_rule(flags, is_short=False, listed=0)
+        request = SearchRequest.create(target, flags.file_kernel or name, params, spans, rule)
         tries = request.tests_per_hit
     except ValueError as error:
         raise click.UsageError(str(error)) from None
@@ -175,7 +181,7 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
         from zlb.api.kernel_digests import digest_kernel
 
         request = request._replace(code=digest_kernel(kernel, flags.if_changed))
-    warnings = ["ranges overlap: integers in both are searched once"] if overlapped else []
+    warnings = [describe_overlap(kernel, params)] if overlapped else []
     if flags.target is not None and isinstance(kernel, HashKernel):
         warnings += _doubt_target(kernel, params, flags.target)
     return request, "; ".join(warnings)
@@ -266,15 +272,15 @@ def choose_stop_rule(flags: SubmitFlags, is_short: bool, listed: int) -> tuple[S
 
     A search for so many `listed` digests ends when each is found.
     """
-    names = [name for name in ("first", "lowest", "count", "all") if getattr(flags, name)]
+    names = [name for name in ("first", "lowest", "count", "all", "best", "records") if getattr(flags, name)]
     if len(names) > 1:
         raise click.UsageError(f"{_join_options(names)} cannot be combined")
     if flags.count:
         return StopRule.COUNT, flags.count
     if listed and not names:
         return StopRule.COUNT, listed
-    if flags.all:
-        return StopRule.ALL, 0
+    if flags.all or flags.best or flags.records:
+        return StopRule(names[0]), 0
     if flags.lowest:
         return StopRule.LOWEST, 1
     if is_short and not flags.first:
@@ -289,9 +295,10 @@ def _read_parts(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
     goal = _read_goal(flags, name)
     if flags.file_kernel is not None:
         name = kernel.name
-    if not goal and isinstance(kernel, HashKernel):
+    if not (goal or flags.best or flags.records) and isinstance(kernel, HashKernel):
         raise click.UsageError(
-            "the search has no goal: give --difficulty, --digest, --target, --at-least, --nbits or a block --header"
+            "the search has no goal: "
+            "give --difficulty, --digest, --target, --at-least, --nbits, --best or a block --header"
         )
     if flags.roll_version is not None:
         raise click.UsageError("--roll-version needs --header")
@@ -322,9 +329,10 @@ def _read_header(flags: SubmitFlags) -> tuple[Kernel, str, dict[str, object]]:
         raise click.UsageError(f"--header: {mistake}")
     name = _HEADER_IMPLIES["algo"]
     goal = _read_goal(flags, name)
-    if goal:  # the target in the header is ignored, and need not make sense
+    is_ranked = flags.best or flags.records
+    if goal or is_ranked:  # the target in the header is ignored, and need not make sense
         params: dict[str, object] = {"prefix": flags.header[:NONCE_AT], "encoding": "u32le", **goal}
-        if "difficulty" in goal or "target" in goal or flags.match is not None:
+        if "difficulty" in goal or "target" in goal or flags.match is not None or not goal:
             params["match"] = "bitcoin"
     else:
         try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import builtins
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -88,13 +89,14 @@ class SubmitFlags(shared.Flags):
         type=TypedPuzzleType(),
         help='A puzzle as written in a challenge: \'sha256(X + "YNT7") = "9a1f..."\'.',
     )
-    range: tuple[Span, ...] = flag(
+    range: tuple[Span | builtins.range, ...] = flag(
         "-r",
         type=RangesType(),
         multiple=True,
         callback=join_ranges,
         show_default="0:2**32, or all strings of a --mask or padded --encoding",
-        help="A:B ends before B; also A:+N, :B, @FILE, with 2**32, 1e6, 4Gi, 0xff. Repeatable.",
+        help="A:B ends before B; also A:+N, :B, @FILE, with 2**32, 1e6, 4Gi, 0xff. Repeatable: "
+        "a kernel of several integers takes one for each, also as -9:9:2.",
     )
     difficulty: int | None = flag(
         "-d",
@@ -190,6 +192,11 @@ class SubmitFlags(shared.Flags):
     )
     count: int | None = flag("-n", type=types.CountType(), help="Stop after N hits.")
     all: bool = flag(is_flag=True, help="Search the whole range, and report every hit.")
+    best: bool = flag(
+        is_flag=True,
+        help="Report each improvement of the lowest digest, or of a kernel's highest result. It needs no goal.",
+    )
+    records: bool = flag(is_flag=True, help="Like --best, but report each hit that beats all lower integers.")
     timeout: int | None = flag(
         type=types.DurationType(), help="Cancel the job after this time: 90, 90s, 5m or 1h30m."
     )

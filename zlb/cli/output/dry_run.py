@@ -17,6 +17,7 @@ from zlb.core.config import CoordinatorConfig, Method, Scheme
 from zlb.core.errors import ZlbError
 from zlb.core.held_searches import is_held
 from zlb.core.limits import SECOND
+from zlb.kernels.candidates import PARAMETER
 from zlb.nodes.peer_survey import PeerSeen
 from zlb.protocols.search.coordinator.chunk_size import ChunkSizer
 from zlb.search.key_space import find_left_out
@@ -226,7 +227,10 @@ def kernel_rows(request: SearchRequest) -> list[tuple[str, str]]:
         then = f" then {request.params['then']}" if "then" in request.params else ""
         how = f"{request.job.kernel}{times}{then}, encoding {request.encoding}{match}"
         return [("kernel", how), ("goal", _goal(request))]
-    rows = [("kernel", request.job.kernel), *(("param", line) for line in show_params(request.params))]
+    params = {name: value for name, value in request.params.items() if name != PARAMETER}
+    rows = [("kernel", request.job.kernel), *(("param", line) for line in show_params(params))]
+    if candidates := request.candidates:
+        rows.append(("among", humanize.text(candidates.title)))
     return [*rows, ("goal", _tries(request.tests_per_hit))] if request.tests_per_hit is not None else rows
 
 
@@ -249,14 +253,17 @@ def _goal(request: SearchRequest) -> str:
             goal = f"digest at least {bound.hex()}"
         case {"target": bytes(target)}:
             goal = f"digest at most {target.hex()}"
+        case {"difficulty": bits}:
+            goal = f"{bits} zero bits"
         case _:
-            goal = f"{request.params['difficulty']} zero bits"
-    assert request.tests_per_hit is not None
-    return f"{goal}: {_tries(request.tests_per_hit)}"
+            return "the most trailing zero bits" if request.match == "trailing" else "the lowest digest"
+    return goal if request.tests_per_hit is None else f"{goal}: {_tries(request.tests_per_hit)}"
 
 
 def _hits(request: SearchRequest) -> list[tuple[str, str]]:
     size, tries, mean = request.size, request.tests_per_hit, request.expected_hits
+    if request.job.rule.is_ranked:
+        return [("hits", "each that beats the earlier ones")]
     if count_listed(request.kernel, request.params):
         return [("hits", "one for each digest whose integer the range holds")]
     if tries is None or mean is None:
@@ -276,6 +283,8 @@ def stop_words(request: SearchRequest) -> str:
         "lowest": "at the lowest hit",
         "count": f"after {humanize.count(wanted, 'hit')}",
         "all": "at the end of the range",
+        "best": "at the end of the range, with the best hit",
+        "records": "at the end of the range, with its records",
     }[request.job.rule.value]
 
 

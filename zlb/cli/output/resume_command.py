@@ -20,6 +20,8 @@ from zlb.core.work import StopRule
 from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.shell import is_portable, with_variables
 from zlb.kernels import OWN
+from zlb.kernels.candidates import PARAMETER, RangeTuples
+from zlb.search.candidate_params import recall_candidates
 from zlb.search.checkpoint_file import CheckpointError, SearchCheckpoint, make_automatic_folder
 
 
@@ -58,10 +60,13 @@ def describe_resumption(
     changes: dict[str, object] = {}
     if checkpoint.path is not None and not may_edit_kernel:
         return f"to continue: {_rebuild_command(ctx, changes)}"
-    if not remaining or checkpoint.is_ordered:
+    if not remaining or checkpoint.is_ordered or (job.rule.is_ranked and (may_edit_kernel or is_new_job)):
         return ""
     # A word list has no --range. With rolled versions, it means nonces rather than the job's integers.
-    needs_file = ctx.params["words"] is not None or ctx.params["roll_version"] is not None
+    # A ranked search needs its earlier hits.
+    needs_file = (
+        ctx.params["words"] is not None or ctx.params["roll_version"] is not None or job.rule.is_ranked
+    )
     tracker_options = [
         name for name in ("tracker", "priority", "deadline") if ctx.params[name] not in (None, ())
     ]
@@ -79,6 +84,10 @@ def describe_resumption(
         return "with this many hits, the search can only be continued if it has a --checkpoint"
     else:
         changes["range"] = spell_ranges(ctx.params["state_dir"], job.id, remaining)
+        tuples = recall_candidates(job.kernel, job.params)
+        if isinstance(tuples, RangeTuples):  # with this parameter, `--range` selects indices
+            given = [f"{one.name}={one.text}" for one in ctx.params["param"] if one.name != PARAMETER]
+            changes["param"] = [*given, f"{PARAMETER}={tuples.text}"]
         if is_new_job:
             changes["rest_of"] = job.id
         if job.rule is StopRule.COUNT:

@@ -7,7 +7,7 @@ from typing import Any
 from zlb.kernels.functions.loop_choice import LoopChoice
 from zlb.kernels.functions.loops import Batch
 from zlb.kernels.functions.references import list_stored_keys
-from zlb.kernels.functions.user_function import DIGEST, NUMBERS, Digests, UserFunction, bind
+from zlb.kernels.functions.user_function import DIGEST, NUMBERS, Digests, UserFunction
 from zlb.kernels.interface import Hits
 
 
@@ -17,7 +17,7 @@ class BatchFinisher:
     def __init__(
         self, kernel: UserFunction, values: tuple[Any, ...], choice: LoopChoice, is_prompt: bool
     ) -> None:
-        self.compute = bind(kernel.function, values)
+        self.compute = kernel.bind(values)
         self._kernel = kernel
         self._choice = choice
         self._is_prompt = is_prompt
@@ -29,7 +29,13 @@ class BatchFinisher:
         return self._choice.stores.undo_after(compute, self._unsealed, self._stored)
 
     def finish(
-        self, batch: Batch, integers: Iterator[int], flag: memoryview, hits: Hits, hits_max: int
+        self,
+        batch: Batch,
+        integers: Iterator[int],
+        flag: memoryview,
+        hits: Hits,
+        hits_max: int,
+        floor: int = 0,
     ) -> int:
         """Add the hits of a batch, and return the first integer that is not tested."""
         known = {n: result for n, result in zip(batch.integers, batch.results, strict=False) if result > 0}
@@ -46,7 +52,7 @@ class BatchFinisher:
                 stopped_at = n
                 break
             try:
-                if not (result := compute(n)):
+                if not (result := compute(n)) or (type(result) is int and 0 < result <= floor):
                     continue
                 digests.append(
                     packed[result] if type(result) in NUMBERS else self._kernel.pack(result) or b""
