@@ -6,6 +6,7 @@ import pytest
 
 from tests.kernels import text_kernels
 from tests.kernels.text_kernels import check_compiled, play
+from zlb.kernels.functions.compiler.vectors import lanes
 from zlb.kernels.hashes.functions.libraries import find_in_hashlib
 
 pytestmark = pytest.mark.slow
@@ -70,6 +71,13 @@ def test_a_module_of_the_user_is_not_taken_for_pycryptodome():
 )
 def test_pbkdf2_has_the_keys_of_hashlib(arguments, vectors):
     check_compiled(f"return fold(hashlib.pbkdf2_hmac({arguments}))", 60, vectors=vectors)
+
+
+@NIGHTLY
+def test_the_iterations_of_pbkdf2_do_not_spend_the_budget_of_lanes(monkeypatch, compiled):
+    monkeypatch.setattr(lanes, "BUDGET", 1000)
+    check_compiled("return hashlib.pbkdf2_hmac('md5', b'%d' % n, KEY, 99)[0]")
+    assert compiled[-1] > 1
 
 
 @pytest.mark.parametrize(

@@ -80,8 +80,9 @@ def count_digest_bytes(flow: Flow, algorithm: Value, /) -> Value:
     return make_int(FUNCTIONS[strings.read_option(flow, algorithm, "a hash")].digest_bytes)
 
 
-@translates(library.require_short)
-def require_short(flow: Flow, algorithm: Value, blocks: Value, /) -> Value:
+@translates(library.announce_blocks)
+def announce_blocks(flow: Flow, algorithm: Value, blocks: Value, /) -> Value:
+    flow.announced_blocks += blocks.bounds.hi
     if flow.budget:
         size = SIZES[FUNCTIONS[strings.read_option(flow, algorithm, "a hash")]] + BLOCK_OVERHEAD
         is_long = integers.compare(flow, "gt", blocks, make_int(BUDGET // size))

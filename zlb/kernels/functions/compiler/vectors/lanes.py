@@ -26,6 +26,8 @@ SKIPPED_MIN = 12
 """Fewer instructions cost less than the test of a mask."""
 BUDGET = 1 << 28
 """The instructions that a vector may run in loops: a few tenths of a second."""
+ANNOUNCED_MAX = 1 << 22
+"""So many blocks of PBKDF2 come on top. They take a vector a few seconds, in which a search cannot stop."""
 CALL_COST = 500
 """What a call, or an instruction for each lane, counts as."""
 SCALAR_CALLS = re.compile(r"%|@divide_pair|@llvm\.(mem|[su]mul\.with)")
@@ -39,8 +41,11 @@ Step = Callable[[], "list[Step] | None"]
 class Lanes:
     """The vector form of one function."""
 
-    def __init__(self, function: Function, writer: VectorWriter, unfinished: int) -> None:
-        """`unfinished` is the result of a lane that has exceeded the budget."""
+    def __init__(
+        self, function: Function, writer: VectorWriter, unfinished: int, announced_blocks: int
+    ) -> None:
+        """`unfinished` is the result of a lane that has exceeded the budget. See also `Flow.announced_blocks`."""
+        self._budget = BUDGET + min(announced_blocks, ANNOUNCED_MAX) * 2 * CALL_COST
         self._graph = Graph(function)
         self._function = {label: function[label] for label in self._graph.order}
         self._writer, self._unfinished = writer, unfinished
@@ -69,7 +74,7 @@ class Lanes:
         for slot in "%result", "%used":
             writer.store(slot, writer.widen("i64"), "zeroinitializer")
         if self.has_loops:
-            writer.store("%budget", "i64", str(BUDGET))
+            writer.store("%budget", "i64", str(self._budget))
             writer.blend("%result", "i64", writer.splat("i64", str(self._unfinished)), "%active")
         waiting: list[Step] = [partial(self._write_tree, order[0], True)]
         while waiting:  # the tree may be deeper than Python's stack
