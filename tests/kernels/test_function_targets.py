@@ -6,14 +6,12 @@ from contextlib import closing
 import pytest
 
 import zlb
-from tests.kernels import test_function_gpus
 from tests.kernels.text_kernels import draw
 from tests.modes.kernels import browsers, gpus
 from tests.support.node_tab import NODE, NodeTab
 from zlb.drivers.devices.kernel_search import DeviceKernelSearch
 
 pytestmark = pytest.mark.slow
-device = test_function_gpus.device
 BODIES = {
     "recursion": "return weigh([n % 9, n % 5]) + next((one for one in SPARSE if one > n % 99), 0)",
     "codings": "return fold(base64.b64encode(spell(n % 999).encode('utf-16')))",
