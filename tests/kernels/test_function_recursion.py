@@ -13,7 +13,7 @@ PURE = {
     "loop": "def f(k, left=3):\n    return 1 + sum(f(k // at, left=left - 1) * at for at in range(1, left))",
     "tail": "def f(k, total=1):\n    return f(k // 3, total + f(k % 3 - 1)) if k > 0 else total",
     "mutual": "def f(k):\n    return g(k - 1) + 2 if k else 1\ndef g(k):\n    return f(k // 2) * 2 if k else 5",
-    "nested": "def g(a, b):\n    return g(b, a % b) if b else a\ndef f(k):\n    return g(k, 12) + f(k // 3) if k else 1",
+    "nested": "def g(a, b):\n    return g(b, a % b) if b else a\ndef f(k):\n    return g(k, 6) + f(k // 3) if k else 1",
     "text": "def g(k):\n    return g(k // 2) + str(k % 2) if k else 'b'\ndef f(k):\n    return fold(g(k).encode())",
     "lists": "def g(row):\n    return row[0] + 2 * g(row[1:]) if row else 0\ndef f(k):\n    return g([k, 1, k % 5])",
     "pair": "def g(k):\n    a, b = g(k - 1) if k else (0, 1)\n    return b, a + b\ndef f(k):\n    return g(k)[0]",
