@@ -11,6 +11,7 @@ LATE = 2 * 10**13
 PUZZLE = f"import zlb\n@zlb.kernel\ndef puzzle(n):\n    return n % 77 == 0 and n >= {LATE}\n"
 
 
+@pytest.mark.nightly
 def test_a_detached_search_uses_the_gpu_of_its_peer(stand_in, desk, request):
     stand_in.configure(kernel_per_s=10**13)
     desk.environment |= stand_in.variables | {"CUDA_VISIBLE_DEVICES": "0"}

@@ -44,7 +44,7 @@ def test_each_thread_runs_once_in_a_shuffled_order(stand_in):
     [
         ("found[1] = table[4];", "CUDA_ERROR_ILLEGAL_ADDRESS"),
         ("found[1] = *(uint *)((uchar *)table + (table[1] & 3));", "CUDA_ERROR_MISALIGNED_ADDRESS"),
-        ("found[1] = __popc(table[1]);", "the stand-in does not know popc.b32"),
+        ("found[1] = __brev(table[1]);", "the stand-in does not know brev.b32"),
     ],
 )
 def test_a_bad_kernel_fails(stand_in, body, error):

@@ -407,7 +407,8 @@ def test_the_compiler_imports_all_of_its_modules():
     program = f"import sys, {native_loop.__name__}; print(*sys.modules)"
     imported = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     modules = pkgutil.walk_packages(compiler.__path__, f"{compiler.__name__}.")
-    assert [one.name for one in modules if one.name not in imported] == []
+    only_for_gpus = f"{compiler.__name__}.threads"
+    assert [one.name for one in modules if one.name not in imported] == [only_for_gpus]
 
 
 def test_text_and_bytes_are_parameters(tmp_path):

@@ -99,6 +99,7 @@ def test_a_peer_lends_its_only_slot_and_shows_the_rate_of_its_gpu(stand_in, writ
     assert search.wait_for_event("done")["status"] == "found"
 
 
+@pytest.mark.nightly
 def test_a_peer_keeps_a_gpu_that_has_miscomputed_from_later_searches(stand_in, write, peer, spawn):
     stand_in.configure(fault="false record")
     lender = peer(more=LENDING)

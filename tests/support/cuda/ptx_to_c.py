@@ -144,7 +144,9 @@ LOAD = re.compile(r"ld(\.volatile)?(\.global(\.nc)?|\.const|\.local|\.param)?(\.
 STORE = re.compile(r"st(\.global|\.local|\.param)?(\.v[24])?")
 ATOMIC_ADDITION = re.compile(r"atom(\.relaxed\.(gpu|sys))?\.global\.add")
 FUNCTION = re.compile(
-    r"\.(?:entry|func)\s+(?:\((.*?)\)\s*)?(\w+)\s*\(([^{;]*?)\)\s*(?:;|\{(.*?)\n\})", re.DOTALL
+    r"\.(?:entry|func)\s+(?:\((.*?)\)\s*)?(\w+)\s*\(([^{;]*?)\)\s*"
+    r"(?:;|\{(.*?)\n\}(?=\s*(?:\.(?:visible|weak|func|entry|file|section)\b|\Z)))",
+    re.DOTALL,
 )
 VARIABLE = re.compile(r"\.(?:const|global|local)\s+\.align \d+ \.b8\s+(\w+)\[(\d+)\](?: = (\{.*?\}))?;")
 PARAMETER = re.compile(

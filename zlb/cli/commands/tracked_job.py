@@ -88,8 +88,8 @@ def _say_how_to_continue(search: TrackedSearch, ended: JobEnded, progress: Searc
     if request.certificate is not None:
         fetch = suggest_here("result", job, "--certificate", str(request.certificate))
         click.echo(f"to get the whole certificate afterwards: {fetch}", err=True)
-    lines = "\n".join(describe_retry(request, search.line))
-    click.echo(f"{lines} && {suggest_here('wait', job)}", err=True)
+    if lines := "\n".join(describe_retry(request, search.line)):
+        click.echo(f"{lines} && {suggest_here('wait', job)}", err=True)
 
 
 def wait(search: TrackedSearch, output: OutputOptions) -> ExitCode:

@@ -23,7 +23,7 @@ from zlb.core import humanize
 from zlb.core.config import Method, Scheme, SearchOptions
 from zlb.core.held_searches import is_held
 from zlb.core.limits import PRIORITY_DEFAULT
-from zlb.core.work import UNKNOWN_WORK, StopRule, is_named_task
+from zlb.core.work import UNKNOWN_WORK, WRONG_RECORDS, StopRule, is_named_task
 from zlb.drivers.system.shell import is_portable, with_variables
 from zlb.kernels.hashes.puzzles.masks import MASK_MARK, spell_mask
 from zlb.protocols.tracker.commands import DEADLINE_PASSED, OVERFLOWS, Status
@@ -59,6 +59,8 @@ def describe_continuation(details: JobDetails) -> list[str]:
 
 def describe_retry(request: SearchRequest, line: JobLine, need_of_kernel: str = "") -> list[str]:
     """The line names a kernel only if the stored one cannot be used, or has failed."""
+    if WRONG_RECORDS in line.detail:
+        return []
     retry = suggest_here("retry", line.job)
     algo = _locate_file(request) if is_held(line.kernel) else line.kernel
     with_kernel = suggest_here("retry", line.job, "--algo", algo)

@@ -16,7 +16,7 @@ from zlb.cli.options.standard_input import is_stdin
 from zlb.core.events import JobEnded
 from zlb.core.ids import Span
 from zlb.core.limits import RESUME_RANGES_MAX
-from zlb.core.work import StopRule
+from zlb.core.work import WRONG_RECORDS, StopRule
 from zlb.drivers.system.durable_files import replace_file
 from zlb.drivers.system.shell import is_portable, with_variables
 from zlb.kernels import OWN
@@ -27,6 +27,8 @@ from zlb.search.checkpoint_file import CheckpointError, SearchCheckpoint, make_a
 
 def is_worth_continuing(ended: JobEnded) -> bool:
     """After a failure at the very start, the command to continue would be the one that was just typed."""
+    if WRONG_RECORDS in ended.detail:
+        return False
     return ended.status == "cancelled" or (ended.status == "failed" and ended.done > 0)
 
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from tests.support.coordinators import A, B, emitted, report, request, sent
 from tests.support.link_facts import MEMBER
 from tests.support.workers import Bench
+from zlb.cli.output.resume_command import is_worth_continuing
 from zlb.core.config import CoordinatorConfig, Method
 from zlb.core.events import HitEvent, JobSnapshot, JobWarning, WorkerAccused
 from zlb.core.interval_set import IntervalSet
@@ -139,6 +140,7 @@ def test_a_cheat_that_is_caught_late_fails_the_job_only_if_it_has_hidden_a_recor
         play.search(B, *play.lease(B))
     play.save()
     assert play.core.ended.status == status and (15 in play.saved_done) == (status == "complete")
+    assert not is_worth_continuing(play.core.ended)
 
 
 def test_a_record_waits_while_samples_may_still_catch_a_cheat():

@@ -16,7 +16,7 @@ from operator import attrgetter
 from zlb.core.ids import NodeId
 from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import SECOND
-from zlb.core.work import Hit, Score
+from zlb.core.work import WRONG_RECORDS, Hit, Score
 
 HOLD_NS = 2 * SECOND
 """Samples catch a cheat only after some reports, and a record cannot be taken back. So it waits at least this long."""
@@ -58,7 +58,7 @@ class Records:
                 continue
             self._candidates[n] = digest, finder
             if self._records and n < self._records[-1].n:
-                self.failure = f"a machine has withheld the record {n}, so the list of records is wrong"
+                self.failure = f"a machine has withheld the record {n}, {WRONG_RECORDS}"
             else:
                 heappush(self._heap, n)
 
