@@ -108,7 +108,10 @@ def test_heartbeats_are_handed_to_the_leader_in_one_message() -> None:
         room.perform(follower, at_once)
     assert handed == [
         Heartbeats(
-            tuple(Beat(node, 1, AT, 1, compares_versions=True, keeps_tasks_private=True) for node in "pq")
+            tuple(
+                Beat(node, 1, AT, 1, compares_versions=True, keeps_tasks_private=True, ranks=True)
+                for node in "pq"
+            )
         )
     ]
 

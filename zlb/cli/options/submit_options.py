@@ -95,8 +95,7 @@ class SubmitFlags(shared.Flags):
         multiple=True,
         callback=join_ranges,
         show_default="0:2**32, or all strings of a --mask or padded --encoding",
-        help="A:B ends before B; also A:+N, :B, @FILE, with 2**32, 1e6, 4Gi, 0xff. Repeatable: "
-        "a kernel of several integers takes one for each, also as -9:9:2.",
+        help="A:B ends before B; also A:+N, :B, -9:9:2, @FILE, with 2**32, 1e6, 4Gi. Repeatable.",
     )
     difficulty: int | None = flag(
         "-d",
