@@ -208,7 +208,7 @@ def test_a_digest_belongs_to_one_integer(submit: Call, grid: Any) -> None:
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
-        ("", "the search has no goal: give --difficulty, --digest, --target, --at-least, --nbits or"),
+        ("", "the search has no goal: give --difficulty, --digest, --target, --at-least, --nbits, --best or"),
         ("-d 161 -a sha1", "difficulty must be an integer from 0 to 160"),
         (f"-d 9 --digest {SHA256_OF_7}", "--difficulty and --digest cannot be combined"),
         (

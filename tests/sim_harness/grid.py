@@ -49,6 +49,8 @@ STEP_DELAYS = 10
 
 Tamper = Callable[[Node], None]
 """Changes a node that was just made. Tests plant bugs with it, to see that checks find them."""
+RULES = StopRule.FIRST, StopRule.LOWEST, StopRule.COUNT, StopRule.ALL
+"""Tests of the ranked rules replace these, so that other seeds keep their jobs."""
 
 
 class Topology(StrEnum):
@@ -380,6 +382,6 @@ def _draw_job(job_id: JobId, rng: random.Random) -> tuple[SearchJob, KnownHits]:
     hits = sorted({base + rng.randrange(size) for _ in range(rng.choice([0, 1, 5, 50, 2000]))})
     if rng.random() < 0.1:
         hits = list(range(base, base + min(size, 10_000)))
-    rule = rng.choice(list(StopRule))
-    wanted = {StopRule.ALL: 0, StopRule.COUNT: rng.choice([2, 5])}.get(rule, 1)
+    rule = rng.choice(RULES)
+    wanted = {StopRule.COUNT: rng.choice([2, 5])}.get(rule, 0 if rule.covers_range else 1)
     return SearchJob(job_id, "sha256", job_id.encode(), spans, rule, wanted), KnownHits(hits)

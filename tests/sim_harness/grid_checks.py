@@ -77,6 +77,11 @@ class JobChecker:
             case StopRule.ALL, "complete":
                 assert sorted(self.found) == wanted, f"found {len(self.found)} of {len(wanted)} hits"
                 assert end.done == self.job.size
+            case StopRule.RECORDS, "complete":  # simulated digests rise with their integers
+                assert (self.found, end.done) == (wanted, self.job.size)
+            case StopRule.BEST, "complete":
+                assert self.found == sorted(self.found) and self.found[-1:] == wanted[-1:]
+                assert end.done == self.job.size
             case StopRule.LOWEST, "found":
                 assert self.found == wanted[:1], f"lowest is {wanted[:1]}, not {self.found}"
             case ((StopRule.FIRST | StopRule.COUNT), "found"):

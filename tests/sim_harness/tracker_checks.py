@@ -154,7 +154,10 @@ class TrackerChecks(WorldObserver):
         if not self.jobs[job].believed:
             return
         kept = self.kept.setdefault((job, report.epoch), IntervalSet())
-        for start, stop in self._clip(job, [done.span for part in report.parts for done in part.done]):
+        reported = IntervalSet(self._clip(job, [done.span for part in report.parts for done in part.done]))
+        if self.jobs[job].spec.rule is StopRule.RECORDS:  # the integer of a record that waits is not saved
+            reported.take_out(IntervalSet((n, n + 1) for n in self.jobs[job].hits()))
+        for start, stop in reported:
             assert self._logged[job].covers(start, stop), (
                 f"{start} to {stop} of {job} are kept, but not in the log"
             )

@@ -13,7 +13,16 @@ from zlb.core.interval_set import IntervalSet
 from zlb.core.limits import INTEGERS_MAX, MS, SECOND
 from zlb.core.work import Oracle, StopRule
 from zlb.protocols.search.verification.coverage_rows import CoverageRows
-from zlb.protocols.tracker.commands import Command, Prioritise, Status, Steer, Submit, read_spans, write_spans
+from zlb.protocols.tracker.commands import (
+    DEADLINE_PASSED,
+    Command,
+    Prioritise,
+    Status,
+    Steer,
+    Submit,
+    read_spans,
+    write_spans,
+)
 from zlb.protocols.tracker.job_entry import JobEntry
 from zlb.sim.engine.known_hits import KnownHits, digest, samples
 
@@ -26,6 +35,8 @@ CHUNKS: tuple[dict[str, Any], ...] = (
     {"chunk_count": 1000},
     {},
 )
+RULES = StopRule.FIRST, StopRule.LOWEST, StopRule.COUNT, StopRule.ALL
+"""Tests of the ranked rules replace these, so that other seeds keep their jobs."""
 
 
 @dataclass(slots=True)
@@ -98,13 +109,20 @@ class DrawnJob:
         rule, job = self.spec.rule, self.spec.job
         credit = sum(entry.credit.values())
         # A coordinator may die before the credit for its latest checkpoints is in the log.
-        is_right = credit == done.measure if entry.epoch <= 1 else credit <= entry.tested
+        waiting = len(wanted) - len(found) if rule is StopRule.RECORDS else 0  # they have credit already
+        is_right = 0 <= credit - done.measure <= waiting if entry.epoch <= 1 else credit <= entry.tested
         assert is_right, f"{job}: {entry.credit} for {done.measure} done"
         if entry.status in (Status.COMPLETE, Status.EXHAUSTED):
             assert done == IntervalSet(self.spans), f"{job} is {entry.status}, but only {done} is done"
-            assert found == wanted, f"{job}: {len(found)} of {len(wanted)} hits"
+            if rule is StopRule.BEST:  # simulated digests rise with their integers
+                assert found[-1:] == wanted[-1:], f"{job}: the best is {wanted[-1:]}, not {found[-1:]}"
+            else:
+                assert found == wanted, f"{job}: {len(found)} of {len(wanted)} hits"
+            assert not rule.is_ranked or list(entry.hits) == found, f"{job}: its hits are out of order"
             assert entry.tested >= self.size, f"{job} says {entry.tested} of {self.size} tested"
         match rule, entry.status:
+            case StopRule.BEST, Status.CANCELLED if entry.detail == DEADLINE_PASSED:
+                assert entry.ended_at - entry.submitted_at > self.spec.within_ns
             case _, Status.CANCELLED:
                 assert self.cancelled, f"nobody cancelled {job}"
             case _, Status.FAILED if self.spec.params.startswith(UNCHECKABLE):
@@ -112,7 +130,7 @@ class DrawnJob:
             case _, Status.FAILED if self.spec.within_ns:
                 lasted = entry.ended_at - entry.submitted_at
                 assert lasted > self.spec.within_ns, f"{job} failed {lasted} ns after its submission"
-            case StopRule.ALL, Status.COMPLETE:
+            case ((StopRule.ALL | StopRule.BEST | StopRule.RECORDS), Status.COMPLETE):
                 pass
             case StopRule.LOWEST, Status.FOUND:
                 assert wanted and min(found) == wanted[0], f"lowest of {job} is {wanted[:1]}, not {found[:1]}"
@@ -142,8 +160,8 @@ def draw_job(job: JobId, rng: random.Random, faults_end_ns: int) -> DrawnJob:
     hits = sorted({base + rng.randrange(size) for _ in range(rng.choice([0, 0, 1, 5, 50, 2000]))})
     if rng.random() < 0.05:
         hits = list(range(base, base + min(size, 10_000)))
-    rule = rng.choice(list(StopRule))
-    wanted = {StopRule.ALL: 0, StopRule.COUNT: rng.choice([2, 5])}.get(rule, 1)
+    rule = rng.choice(RULES)
+    wanted = {StopRule.COUNT: rng.choice([2, 5])}.get(rule, 0 if rule.covers_range else 1)
     spec = Submit(
         job=job,
         key=job if rng.random() < 0.5 else "",

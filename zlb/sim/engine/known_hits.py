@@ -23,6 +23,11 @@ def digest(n: int) -> bytes:
     return n.to_bytes(9, "big")
 
 
+def score(simulated: bytes) -> int:
+    """Scores rise with their integers, and are positive."""
+    return int.from_bytes(simulated) + 1
+
+
 def splitmix64(n: int) -> int:
     """Return the output of SplitMix64 for the state `n`, 64 bits (Steele, Lea and Flood 2014)."""
     n = (n + _STEP) & _ALL
@@ -96,7 +101,7 @@ class KnownHits:
     @property
     def oracle(self) -> Oracle:
         """The functions that a coordinator verifies hits and samples with."""
-        return Oracle(self.check, self.word)
+        return Oracle(self.check, self.word, score=score)
 
 
 class SparseSamples(KnownHits):

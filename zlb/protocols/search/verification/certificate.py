@@ -273,7 +273,8 @@ def _header(fields: dict[str, Any]) -> Certificate:
             f"certificate version {shown} is not supported; this zlb reads version {VERSION}{advice}"
         )
     line = msgspec.convert(fields, _HeaderLine)
-    for key, choices in (("rule", tuple(StopRule)), ("status", STATUSES), ("verify", CHECKS)):
+    rules = tuple(rule for rule in StopRule if not rule.is_ranked)
+    for key, choices in (("rule", rules), ("status", STATUSES), ("verify", CHECKS)):
         if fields[key] not in choices:
             raise _Wrong(f"{key} must be one of {', '.join(choices)}")
     spans: list[Span] = []
