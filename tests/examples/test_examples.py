@@ -83,10 +83,12 @@ def test_a_sentence_names_its_own_hash(root: Path, environment: dict[str, str], 
     assert hashlib.sha256(sentence.encode()).hexdigest()[:3] == sentence[-4:-1]
 
 
-@pytest.mark.parametrize(("name", "end"), [("lowest_hash", "dcc74\n"), ("collatz_records", "52527 77031\n")])
+@pytest.mark.parametrize(
+    ("name", "end"), [("lowest_hash.py", "dcc74\n"), ("collatz_records.py", "52527 77031\n")]
+)
 def test_a_ranked_search_agrees_with_its_plain_loop(root, environment, tmp_path, name, end):
     environment = environment | {"ZLB_STATE_DIR": str(tmp_path / "state")}
-    command = sys.executable, root / "examples" / f"{name}.py"
+    command = sys.executable, root / "examples" / name
     assert subprocess.check_output(command, env=environment, text=True, timeout=120).endswith(end)
 
 
