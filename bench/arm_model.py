@@ -6,8 +6,6 @@ llvm-mca takes straight-line code, so the loops over rounds are written out as o
 execution ports and latencies, but no caches or branches.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -7,8 +7,6 @@ really did. After a fifth of the results the last peer is killed, and the one be
 Then: how many messages a second of processor time does the simulator deliver, as `zlb-sim balance` runs it?
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import signal

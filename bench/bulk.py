@@ -4,8 +4,6 @@ The distant paths have a round trip of 100 ms at packet level, so they include T
 namespaces. Each path is warmed up first. The bare socket is never relayed.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

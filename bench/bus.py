@@ -14,8 +14,6 @@ bytes. Both sides read the clock once a message. The raw side is written as fast
 enum flags, which cost 1.5 us a message, are avoided there, so this bar is higher than that of usual pyzmq code.
 """
 
-from __future__ import annotations
-
 import cProfile
 import multiprocessing
 import pstats

@@ -3,8 +3,6 @@
 Both search the same candidates on one thread, in turns. Each figure is the median ratio of their CPU times.
 """
 
-from __future__ import annotations
-
 import hashlib
 import statistics
 import string

@@ -11,8 +11,6 @@ Two questions:
   on one subjob is told in microseconds.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """One peer with four slots behind a relay that delays both directions: how busy do calls and searches keep it?"""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

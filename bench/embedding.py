@@ -5,8 +5,6 @@ whole map with a new checkpoint. CPU time covers the submitter, the peers and th
 otherwise idle cores allow. It needs the extra `test-models`, and downloads the model.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

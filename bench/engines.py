@@ -4,8 +4,6 @@ Each worker has a store of its own, as on separate machines. Rates are ratios wi
 a local search, and to the previous release on a cluster of that release.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

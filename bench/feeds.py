@@ -11,8 +11,6 @@
 All sinks are plain TCP sockets in one process, so that neither side pays for a client library.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import select

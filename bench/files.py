@@ -16,8 +16,6 @@ CPU times of server and client are told beside, since they depend less on what e
 row is left out.
 """
 
-from __future__ import annotations
-
 import http.client
 import os
 import shutil

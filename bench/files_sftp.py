@@ -5,8 +5,6 @@ and its handshake. Where zlb waits for stable storage, so does sftp (`-f`): that
 `TMPDIR` selects the file system. sshd runs as this user, with keys that exist only for this run.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

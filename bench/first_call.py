@@ -7,8 +7,6 @@ A ratio is the median of the rounds' ratios. CPU time includes the workers. To a
     mkdir old && git archive COMMIT zlb | tar x -C old && python bench/first_call.py --against old
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import shutil

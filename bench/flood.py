@@ -5,8 +5,6 @@ reads nothing), or, to compare, a process that only burns the same CPU. Also how
 flood, five times as long as a job.
 """
 
-from __future__ import annotations
-
 import signal
 import statistics
 import subprocess

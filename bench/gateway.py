@@ -7,8 +7,6 @@ The gateway with `--slots` is not the arbiter, so each of its requests takes a r
 time is included. It needs nginx and wrk, and leaves out rivals that are not installed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

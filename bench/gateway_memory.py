@@ -1,7 +1,5 @@
 """How much memory does a gateway take with many open streams, and during one large download to a slower client?"""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ long as the others. Requests come at random moments, whether former ones are ans
 HAProxy runs a `zlb gateway --haproxy`. All is measured with equal servers, and with one that needs five times as long.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

@@ -7,8 +7,6 @@ Gossip grows with the square of the number of gateways, and all of them share th
 requests are slower, which changes loads less often; otherwise the run would measure a saturated CPU.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

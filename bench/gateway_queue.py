@@ -5,8 +5,6 @@ and their durations are lognormal with sigma 1. All contenders get the same requ
 backends of its own. A request's wait lasts from its sending until a backend begins to work on it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import statistics

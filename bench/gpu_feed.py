@@ -6,8 +6,6 @@
 The host's CPU time is that of the coordinator, the worker and the driver's process, including OpenCL's own threads.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

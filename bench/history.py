@@ -19,8 +19,6 @@ the model always accepts. For Knossos, emit `:invoke` and `:ok` or `:info` event
 `:info`.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -14,8 +14,6 @@ Two more run by themselves against any URL: `smuggler.py -u URL` of `defparam/sm
 fuzzingclient` of Autobahn, for Python 2.7, with a server behind the gateway that echoes messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import re

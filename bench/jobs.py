@@ -4,8 +4,6 @@ All use two local slots, so the keeper is a background process. Commands are tim
 run from its submission until `zlb wait` has collected it.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

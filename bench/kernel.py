@@ -11,8 +11,6 @@ Every round measures everything once, and a ratio is taken within a round: what 
 are medians. One thread is timed by its own CPU time, so that other programs hardly count; several by the clock.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import platform

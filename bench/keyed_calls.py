@@ -5,8 +5,6 @@ round is a warm-up. Memory is the growth of each process's peak RSS as a multipl
 1. Mapped files are included.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import statistics

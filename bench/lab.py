@@ -8,8 +8,6 @@ It needs root and Debian's openssh-server, and takes some minutes. `tests/suppor
     bench/lab.py --serve DIR     only provide the machines, to try commands by hand
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

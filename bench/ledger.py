@@ -13,8 +13,6 @@ Four questions. Times are CPU seconds of this thread, so that neighbours on the 
   is not verified. For jobs of 2^32 and 2^60 integers: what is live and remembered makes a ledger large, not its job.
 """
 
-from __future__ import annotations
-
 import random
 import statistics
 import sys

@@ -3,8 +3,6 @@
 The command is a loop under `timeout`. The peer's own CPU time is compared with that of a peer without a limit.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

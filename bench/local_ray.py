@@ -1,7 +1,5 @@
 """Starts Ray for a benchmark or a test. With its defaults, it would contact other hosts."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

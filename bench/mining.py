@@ -6,8 +6,6 @@ zlb's rate is the verified work in its ledger, from a peer that gets a new templ
 same templates over Stratum, and is taken at the rate that it reports itself.
 """
 
-from __future__ import annotations
-
 import json
 import multiprocessing
 import re

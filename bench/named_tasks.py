@@ -4,8 +4,6 @@ The same function, sent as an ordinary call, is the yardstick. To measure anothe
 its checkout.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import tempfile

@@ -4,8 +4,6 @@ The two take turns of a few hundredths of a second on one thread, timed by its C
 disturbances, and the median of the ratios resolves a percent even on a busy machine.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import tempfile

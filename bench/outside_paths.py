@@ -10,8 +10,6 @@ Each item copies a file of 10 kB with `zlb run --workdir ...`, on a peer with tw
 It needs root, for the peer's namespaces, and the git history.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -3,8 +3,6 @@
 All use two slots: local processes, or two one-slot peers over loopback TCP. Commands are timed as whole processes.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -7,8 +7,6 @@ and `release` an earlier checkout:
     mkdir old && git archive COMMIT zlb | tar x -C old && python bench/own_kernels.py --against old
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

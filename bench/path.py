@@ -4,8 +4,6 @@ The command runs in a process of its own, with a peer of its own, after a first 
 that only run while a module is loaded are counted too; lambdas and comprehensions belong to the function around them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

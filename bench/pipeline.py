@@ -4,8 +4,6 @@ A chain of trivial jobs runs on a peer over loopback TCP. The figure is the time
 to the start of the next one's, so it includes the scheduling in the user's Snakemake. It needs the extra `snakemake`.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -7,8 +7,6 @@ bar       also `progress=True`, on a pseudo-terminal
 The modes take turns on one grid, and each is compared with `off` in the same round.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

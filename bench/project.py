@@ -7,8 +7,6 @@
 It needs root, rsync, GNU parallel and Debian's openssh-server. `tests/support/ssh_lab.py` describes the machines.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Each system has two workers and is used as its manual recommends. Ray's workers 
 In each round the systems take turns, in fresh processes, and each measurement follows a warm-up.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

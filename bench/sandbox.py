@@ -3,8 +3,6 @@
 The two take turns in each round. Worker start is the time of a call when each one needs a new process.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import statistics

@@ -7,8 +7,6 @@ The volunteers take about two hours at their default size, so they run only with
 does `--only certificate`.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

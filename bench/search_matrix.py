@@ -4,8 +4,6 @@ A cell is the CPU time of a candidate, divided by what its blocks would take in 
 numbers without hits. So 1 is ideal, and a cell of 10 or more is marked. Preparation and compilation are not counted.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

@@ -8,8 +8,6 @@
   the submitter take more with keys, as a share of the slots' time, is what keys cost a job.
 """
 
-from __future__ import annotations
-
 import json
 import multiprocessing
 import os

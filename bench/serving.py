@@ -4,8 +4,6 @@ Celery takes part if `celery[redis]` and `redis-server` are installed, and Ray S
 starts all servers on loopback.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import multiprocessing

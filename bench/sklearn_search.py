@@ -8,8 +8,6 @@ suspended. Exits with 1 if the search fails or its scores differ.
     python bench/sklearn_search.py wheels
 """
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -9,8 +9,6 @@ It needs root and Debian's slurm-wlm, and takes about two minutes:
 Without a second address, Slurm cannot even resolve 127.0.0.1.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

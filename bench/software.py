@@ -9,8 +9,6 @@ start    the time until the first item of a later run starts, with and without t
 pool     the CPU time of a new Pool with eight calls on all machines together, with and without a project
 """
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections.abc import Sequence

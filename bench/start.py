@@ -8,8 +8,6 @@ pages; PSS: shared pages divided among the processes that share them), for peers
 had.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

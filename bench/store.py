@@ -15,8 +15,6 @@ TaskVine takes part after `micromamba create -p DIR -c conda-forge ndcctools`, w
 out starting its manager and connecting. The machines do not see programs below /tmp.
 """
 
-from __future__ import annotations
-
 import filecmp
 import os
 import re

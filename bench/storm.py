@@ -14,8 +14,6 @@ hold much more memory, threads or descriptors than in the calm before.
 The seed decides what happens to whom, but not how the machine schedules: a replay is similar, not the same.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import random

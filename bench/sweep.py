@@ -4,8 +4,6 @@ Each pair of programs runs on a small and a large input. A figure is the CPU tim
 The gap is the ratio of what the large input adds, so it leaves out the start. The two programs must print the same.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

@@ -5,8 +5,6 @@ serving  the CPU time that one tab of Chromium costs the search, as a share of i
 crowd    simulated tabs that come and go: the hits, and the search's memory
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

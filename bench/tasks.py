@@ -5,8 +5,6 @@
 Dask and Ray.
 """
 
-from __future__ import annotations
-
 import operator
 import statistics
 import subprocess

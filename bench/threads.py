@@ -6,8 +6,6 @@
   waits for a core; the mean over all that time is told, of all threads of the peer (from /proc, so on Linux only).
 """
 
-from __future__ import annotations
-
 import statistics
 import sys
 import tempfile

@@ -11,8 +11,6 @@ client is one process with a `Client` node over the same bus: what its callers a
   finds out by itself which to try. LAN preset: 150 to 300 ms, heartbeat 30 ms.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import statistics

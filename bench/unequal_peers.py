@@ -8,8 +8,6 @@ out-of-memory killer, and kills the largest worker while the budget is exceeded.
 peer's memory and have no retries, or declare nothing and have the default two.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import tempfile

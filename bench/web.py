@@ -6,8 +6,6 @@ drawing     time from a snapshot of 1,000 peers to the painted page
 overhead    a job's speed with and without the server and an open dashboard, all on this machine
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -10,8 +10,6 @@
 Contenders take turns, since the machine's speed drifts.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import statistics

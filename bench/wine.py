@@ -1,7 +1,5 @@
 """Is hashing as fast on Windows? Alternates one SHA-256 thread on Linux and under Wine. Run `.ci/wine-setup` first."""
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

@@ -12,8 +12,6 @@ decides how zlb's threads must wait:
 So code that can run in a user's program takes these things from here, each time that it needs one.
 """
 
-from __future__ import annotations
-
 import _thread
 import os
 import sys

@@ -1,7 +1,5 @@
 """Logs a line once per process, however often its cause is met. It imports nothing of zlb, so any layer may use it."""
 
-from __future__ import annotations
-
 import logging
 
 _seen: set[str] = set()

@@ -5,8 +5,6 @@ registers a module for each, which forwards to the definition on first use. The 
 new pickles have the same name as old ones. Anything else that pickles name must stay where it is, or be added here.
 """
 
-from __future__ import annotations
-
 import sys
 
 TYPE_CHECKING = False  # as in `typing`, which takes 5 ms to load

@@ -62,8 +62,6 @@ The messages of ssh and bubblewrap only choose the advice in an error (ssh_tunne
 Other private names, such as `_abc_impl`, occur only in lists of what a comparison of values leaves out.
 """
 
-from __future__ import annotations
-
 import sys
 
 TYPE_CHECKING = False  # as in `typing`, which takes 5 ms to load

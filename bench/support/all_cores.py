@@ -5,8 +5,6 @@ that is stopped and continued by signals, and they take turns of `TURN_S`. Each 
 turns. A thread reads its progress reports and notes that clock; rates are interpolated between the reports.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

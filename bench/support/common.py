@@ -1,7 +1,5 @@
 """What all benchmarks share: their options, the machine in words, medians, tables, results."""
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

@@ -3,8 +3,6 @@
 A `Logbook` collects what goes wrong: ends that nobody asked for, wrong exit codes, tracebacks, failed assertions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Measures a detached kernel file on a tracker and two peers of one slot: its rate, and what it accumulates."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -3,8 +3,6 @@
 It does not import `common`, so that it runs the zlb in its working directory, which may be an older one.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor

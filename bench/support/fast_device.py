@@ -5,8 +5,6 @@ counts as done when such a GPU would have finished it. To have samples without h
 is replaced by one whose matches can be listed. hashlib is still called wherever it would be.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterable

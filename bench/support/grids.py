@@ -1,7 +1,5 @@
 """Grids on this machine for benchmarks: peers in this process or as processes, timed jobs, and the bare kernel."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

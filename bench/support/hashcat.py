@@ -4,8 +4,6 @@ On the CPU it needs an OpenCL runtime (Debian: `pocl-opencl-icd`). The first run
 minute; hashcat caches the result.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

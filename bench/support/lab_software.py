@@ -4,8 +4,6 @@ The lab has no internet, so they are installed from outside. They lie below /tmp
 Each function returns the shell line that activates its environment.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import tempfile

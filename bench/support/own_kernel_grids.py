@@ -1,7 +1,5 @@
 """Times whole searches with a user's kernel: on peers that have never seen it, and in worker processes."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import tempfile

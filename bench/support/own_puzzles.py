@@ -1,7 +1,5 @@
 """Kernels as users write them. Run as a script, this times one of them with whichever zlb is on the path."""
 
-from __future__ import annotations
-
 import json
 import random
 import sys

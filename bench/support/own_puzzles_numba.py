@@ -1,7 +1,5 @@
 """The first seven kernels of `own_puzzles.py`, written by hand for numba, whose integers wrap."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Kernels with strings and hashlib, as users write them. Run as a script, this times one of them beside its rival."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -3,8 +3,6 @@
 Each runs with its defaults, one thread a process, all subjobs handed over at once. Only those that are installed run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import cache

@@ -1,7 +1,5 @@
 """The expert as a deployment of Ray Serve. Clients use its handle, which is faster than HTTP."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """Real processes with keys, each machine in a network namespace of its own."""
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 import time

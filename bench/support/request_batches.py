@@ -1,7 +1,5 @@
 """The parts of `serving.py` that measure batches, with two one-thread replicas of an expert."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """The part of `serving.py` in which clients offer more requests than the replicas can serve."""
 
-from __future__ import annotations
-
 import itertools
 import multiprocessing
 import random

@@ -1,7 +1,5 @@
 """Starts zlb peers or Celery workers on loopback, and sends requests to either."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

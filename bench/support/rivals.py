@@ -16,8 +16,6 @@ caller's directory, on the disk that is compared; all members are processes on l
 * Disk: bare fdatasync of 4 KiB appends; SQLite (WAL, synchronous=FULL), 64 rows and one row a transaction.
 """
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json

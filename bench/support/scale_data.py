@@ -4,8 +4,6 @@ Peers are on machines of their own, and share no files. Bytes are counted on the
 acknowledgements of the downloaded results included.
 """
 
-from __future__ import annotations
-
 import operator
 import sys
 import time

@@ -4,8 +4,6 @@ Arrivals are Poisson, and requests sleep for a lognormal time. The client prints
 that of an ideal central queue with the same arrivals.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 import statistics

@@ -3,8 +3,6 @@
 Each of their seconds then has that much more CPU time, as on a larger machine. Work still takes real time.
 """
 
-from __future__ import annotations
-
 import runpy
 import sys
 import time

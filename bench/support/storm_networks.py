@@ -1,7 +1,5 @@
 """The two networks that the storm can run on. Each places the named processes, and the `USER` who submits work."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Line charts with a logarithmic x axis, written as SVG. A fresh clone has no matplotlib."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from html import escape

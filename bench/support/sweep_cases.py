@@ -4,8 +4,6 @@ A Python program gets its size as `N`, and a shell line as `$N`. Both programs o
 any order. `$PEERS` has options for two running peers, and `$FILES` is the URL of a file server for the folder `shared`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -1,7 +1,5 @@
 """Measures real peers that register with three trackers: idle, with requests, after a pause, and after crashes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

@@ -8,8 +8,6 @@ For any other hash, `count_instructions` reads the compiled x86 loop, and `bound
 runs that mix of instructions if none waits for another and none touches memory.
 """
 
-from __future__ import annotations
-
 import ctypes
 import re
 import time

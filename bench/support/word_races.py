@@ -1,7 +1,5 @@
 """The races of `whole_search.py` that search word lists, beside John the Ripper."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import subprocess

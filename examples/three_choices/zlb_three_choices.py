@@ -1,7 +1,5 @@
 """A balancing policy of one's own: of three random peers, the one where the task waits least gets it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Grids and jobs in a notebook, executed by Jupyter's own client."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs the real code of earlier releases, taken from this repository's history, beside the current code."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

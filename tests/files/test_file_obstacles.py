@@ -1,7 +1,5 @@
 """`zlb files` where something is in the way: a full disk, rights, odd names, others at work, servers that die."""
 
-from __future__ import annotations
-
 import errno
 import multiprocessing
 import os

@@ -4,8 +4,6 @@ A desk is another machine than the user's laptop. It has its own host name, home
 with a cable to the bridge `lan`. Only a `shared` desk sees the laptop's files.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Messages that decode and make no sense, from anybody: nothing raises, books stay in order, honest work is done."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from unittest import mock

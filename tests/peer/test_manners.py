@@ -1,7 +1,5 @@
 """Volunteers, by real processes: one that may not work now, and some that may work part of the time."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 

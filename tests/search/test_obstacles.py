@@ -1,7 +1,5 @@
 """No terminal, pipe, lock or directory stops or ends a process: real ones, with real obstacles in their way."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

@@ -1,7 +1,5 @@
 """Two clusters of one name under many seeds; and bugs planted in what keeps them apart, each found by some seed."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Who is the source of a feed: two that claim it, and a parent that claims to have it from its own child."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Grids with a tracker and hundreds of peers: what each peer has to hear and say, and how soon all find a job."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from statistics import median
 

@@ -1,7 +1,5 @@
 """Replicas of a log under many seeds; and bugs planted in them, each of which some seed must find."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

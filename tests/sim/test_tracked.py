@@ -1,7 +1,5 @@
 """Trackers, coordinators, workers and clients under many seeds; and bugs planted in them, each found by some seed."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from functools import partial

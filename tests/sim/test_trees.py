@@ -1,7 +1,5 @@
 """Peers that pass jobs on to each other, without faults but those a test makes: who works, and what is lost."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

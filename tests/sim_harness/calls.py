@@ -1,7 +1,5 @@
 """Python calls on real `Peer` and `CallSubmitter` nodes under faults. Worker pools and the program are modelled."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter, deque

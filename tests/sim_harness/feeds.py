@@ -4,8 +4,6 @@ Each seed applies a few disturbances, on a lossy network in half of the seeds. A
 feed runs for a while, and every follower must have been given the value that the working sources now have.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, replace
 

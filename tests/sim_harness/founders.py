@@ -4,8 +4,6 @@ Founders start in any order, under faults, and every leader is given jobs. Later
 restarts that founder with its disk. All must then be one cluster that has every job that was committed.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from functools import partial

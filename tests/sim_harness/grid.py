@@ -4,8 +4,6 @@ The seed also decides which peers each node knows. If submitters reach only some
 others. First, while there are faults, results are checked for safety. Then, without faults, all jobs must finish.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field

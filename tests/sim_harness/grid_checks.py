@@ -8,8 +8,6 @@
 * Recovery is prompt, see `RecoveryChecks`.
 """
 
-from __future__ import annotations
-
 from tests.support.hit_events import split_hits
 from zlb.core.effects import Effect, Emit, Send
 from zlb.core.errors import ErrorCode

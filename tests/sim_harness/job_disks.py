@@ -4,8 +4,6 @@ They are directories. Within `run_process`, each flush, rename, deletion and com
 die. Nothing is really flushed: `fail_power` takes back what a file has gained since its last flush.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -6,8 +6,6 @@ without a power failure. No result or appended line may be delivered twice, no i
 the faults have ended every result has to arrive.
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 import random

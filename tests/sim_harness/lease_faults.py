@@ -4,8 +4,6 @@ A fault at a random time mostly hits an idle worker, or a job that has ended. Re
 stake, so these faults are triggered by the protocol's own messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from zlb.core.config import CoordinatorConfig

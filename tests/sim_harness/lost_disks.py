@@ -5,8 +5,6 @@ no other cluster appears. If too many disks are lost, the trackers must stop and
 that, and the restored cluster has a new id, by which clients notice the loss.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from functools import partial, reduce

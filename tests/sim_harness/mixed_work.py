@@ -6,8 +6,6 @@
 The checks count what the modelled executors run, not what `Capacity` believes.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from functools import partial

@@ -5,8 +5,6 @@ The program's side is the product's own, from `SingleCall` through `BatchTracker
 night take many minutes, and the scenario `calls` covers them. A link is lost and redialled after production's delays.
 """
 
-from __future__ import annotations
-
 import hashlib
 import heapq
 import itertools

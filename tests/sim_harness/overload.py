@@ -6,8 +6,6 @@ Invariants: meanwhile the peers with CPU repeat few handshakes with each other. 
 a leader whose roster has all peers, and it stays so.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Container

@@ -1,7 +1,5 @@
 """Simulates partitions of the network, of several kinds and one after the other."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -4,8 +4,6 @@ While there are faults, Raft's invariants are checked after every step. Then, wi
 and every client must get its answer. The clients' operations must be linearizable.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace

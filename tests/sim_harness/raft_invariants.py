@@ -1,7 +1,5 @@
 """Checks Raft's invariants after every step of a replica (figure 3.2 of the thesis)."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from itertools import pairwise

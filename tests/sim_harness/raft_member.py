@@ -1,7 +1,5 @@
 """A replica of the log as a simulated node, with a state machine that reveals repeated commands, and its own clock."""
 
-from __future__ import annotations
-
 import msgspec
 
 from zlb.core.effects import Effect, Emit, Send

@@ -11,8 +11,6 @@ modelled workers run:
 * A restart fails no request.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from dataclasses import dataclass, field, replace

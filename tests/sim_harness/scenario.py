@@ -1,7 +1,5 @@
 """The frame of all seeded scenarios: the results that they share, and how a failed check is reported."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager

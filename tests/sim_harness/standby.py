@@ -5,8 +5,6 @@ tested in `tests/jobs/test_mirroring.py`. A machine can die between any two writ
 the product does not flush.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from dataclasses import replace as change

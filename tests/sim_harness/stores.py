@@ -1,7 +1,5 @@
 """Calls with input files on real nodes. Each peer's store is modelled, and survives its crashes."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict
 

@@ -1,7 +1,5 @@
 """Runs many seeds of a simulation, and stops at the first failure: `bin/sweep --help`."""
 
-from __future__ import annotations
-
 import sys
 
 import click

@@ -1,7 +1,5 @@
 """Simulates the slots of a peer with `--max-cpu`, as `drivers.kernel_threads` runs them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from zlb.core.ids import RunId

@@ -4,8 +4,6 @@ Only the reachable members register with the trackers, which appoint one of them
 client that polls the trackers. For it, the job lasts from its own start until it learns of the end.
 """
 
-from __future__ import annotations
-
 import random
 from functools import partial
 

@@ -3,8 +3,6 @@
 While there are faults, every step is checked for safety. Then, without faults, all jobs must end as their rules say.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace

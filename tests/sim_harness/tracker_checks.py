@@ -8,8 +8,6 @@
 * If faults are mild, work that a living worker has finished is not leased again, even if it is not in the log yet.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Simulates users of trackers, who submit jobs, pause or cancel some, and follow each until it has ended."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 

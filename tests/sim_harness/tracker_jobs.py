@@ -1,7 +1,5 @@
 """Draws jobs for the simulation with trackers, and checks their results."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from itertools import pairwise

@@ -5,8 +5,6 @@ tracker and start a new one at its endpoint. A stranger claims to be a candidate
 then both clusters must work without them.
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections.abc import Callable

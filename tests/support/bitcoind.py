@@ -1,7 +1,5 @@
 """A real Bitcoin node with networking off. `.ci/unpack-bitcoind` provides the program."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

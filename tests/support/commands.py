@@ -1,7 +1,5 @@
 """`zlb run` in the test's own interpreter, and peers that count as other machines."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

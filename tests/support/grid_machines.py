@@ -1,7 +1,5 @@
 """Members of one grid on an `Internet`. They are enrolled offline, which saves a process for each."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Clients of a real cluster that each do one thing after the other, and the history of what they saw."""
 
-from __future__ import annotations
-
 import random
 import secrets
 import threading

@@ -1,7 +1,5 @@
 """The operations of clients and their results, and their file format: one JSON object a line."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """A simulated grid with a tracker and hundreds of peers."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

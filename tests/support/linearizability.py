@@ -9,8 +9,6 @@ An operation must be placed before another if it returned in an earlier ns than 
 the same ns, they overlap. This may hide a violation, but never reports a false one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Iterator
 from itertools import chain
 from typing import Any, NamedTuple, Protocol

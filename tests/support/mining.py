@@ -1,7 +1,5 @@
 """Addresses, work and a minimal Stratum miner, written without zlb's own Stratum code."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from hashlib import sha256

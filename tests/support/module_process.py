@@ -4,8 +4,6 @@ Importing it takes 0.3 s of processor time, more than most tests need for all el
 or of what it imports, use `subprocess`.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import gc

@@ -1,7 +1,5 @@
 """Peers and trackers to use from Python."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """Real processes over real sockets: peers and jobs started as commands, everything bounded in time."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -6,8 +6,6 @@ zlb. In place of a package index, pip and uv are configured with wheels that are
 laptop runs this checkout, as root.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A worker that subleases, driven by hand."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass, field
 

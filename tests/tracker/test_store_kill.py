@@ -1,7 +1,5 @@
 """A process that saves is killed at any moment: what it said was saved is there, and at most one group more."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Removes the spares of a `Grid`'s calls once their files are delivered. See `workspace/moved_in/`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

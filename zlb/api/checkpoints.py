@@ -1,7 +1,5 @@
 """`zlb.read_checkpoint`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

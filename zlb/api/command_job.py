@@ -1,7 +1,5 @@
 """The job of `zlb run`: it runs a `CommandRun` as a `map` whose failures do not end it. It prints nothing itself."""
 
-from __future__ import annotations
-
 import logging
 import math
 import pickle

@@ -6,8 +6,6 @@ when it builds a graph, which may be before the grid exists, so changing its con
 Instead, the tasks that use partd run in the submitter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`zlb.DetachedJob`: a map that goes on without the program that has started it."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator

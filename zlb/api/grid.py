@@ -1,7 +1,5 @@
 """`zlb.Grid`: machines that run your functions, as a standard executor."""
 
-from __future__ import annotations
-
 import copy
 import logging
 import os

@@ -4,8 +4,6 @@ Importing them is most of a short program's time. Putting that off until the fir
 of the first worker. `tests/calls/test_early_worker.py` checks that `zlb.Grid()` does not load them.
 """
 
-from __future__ import annotations
-
 import datetime  # noqa: F401 - msgspec crashes later if a Ctrl-C interrupts its own import of this
 import os
 import sys

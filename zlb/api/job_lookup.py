@@ -1,7 +1,5 @@
 """`Grid.job` and `Job.retry`: they find a job as the job commands do."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Runs joblib's calls, and so scikit-learn's, on a `zlb.Grid`. Only loaded by `Grid.joblib`, as joblib is optional."""
 
-from __future__ import annotations
-
 import copy
 import operator
 import pickle

@@ -1,7 +1,5 @@
 """Describes a kernel for a search's checkpoint."""
 
-from __future__ import annotations
-
 from zlb.search.kernel_code import KernelCode
 
 

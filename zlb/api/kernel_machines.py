@@ -1,7 +1,5 @@
 """Gives a search that sends its kernel the machines of a `Grid`, or of a command, which has none."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

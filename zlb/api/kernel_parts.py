@@ -1,7 +1,5 @@
 """Digests each part of the user's code that a kernel can reach, in the way in which a map's function is digested."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterable, Sequence

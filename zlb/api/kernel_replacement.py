@@ -1,7 +1,5 @@
 """Continues a search at the trackers with a kernel that the user supplies: a corrected one, or one for a new keeper."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

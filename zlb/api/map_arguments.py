@@ -1,7 +1,5 @@
 """The arguments of `Grid.map`, and which of them go together."""
 
-from __future__ import annotations
-
 import logging
 import math
 import os

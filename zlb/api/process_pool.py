@@ -1,7 +1,5 @@
 """`zlb.ProcessPoolExecutor`: a `Grid` with the constructor of the standard executor. `zlb.Pool` is built on it."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any

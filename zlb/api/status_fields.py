@@ -1,7 +1,5 @@
 """Peers and jobs as JSON fields (docs/reference/json.md), for the command line and `zlb web`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """The files of the pages."""
 
-from __future__ import annotations
-
 from importlib.resources import files
 from pathlib import PurePath
 

@@ -4,8 +4,6 @@ Coordinators and trackers own the credit, and take it back from a cheat. So the 
 their latest figures, and the same figure can be reported any number of times, also after a restart.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """A *desk* prepares the programs of one search for browsers, and reviews their results."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, Protocol
 

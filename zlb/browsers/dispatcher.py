@@ -7,8 +7,6 @@ A tab changes its lender by reconnecting. Each lender numbers its own runs, so a
 false result of the next. A browser that breaks the protocol is disconnected.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What a server offers to browsers. The page shows it to visitors, and the dispatcher chooses from it."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from zlb.browsers.offered_job import OfferedJob

@@ -1,7 +1,5 @@
 """The routes of the lending page. Its link opens nothing but these."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 

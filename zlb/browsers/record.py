@@ -4,8 +4,6 @@ A link leads to one address, and a browser has one name for each address. So eac
 process that listens there is its only writer. A server on a random port stores nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -4,8 +4,6 @@ The holder serves the lending page on loopback, and writes that link into the se
 public address, TLS, expiry and revocation, and sees the kernel only as the bytes that browsers get.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Serves the lending page of one search, in a thread of the process that runs or follows it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -1,7 +1,5 @@
 """A tab's session, and the lenders that serve sessions. static/lend.js is the other side of these messages."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """Where an HTTP server listens, and under which URLs browsers reach it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

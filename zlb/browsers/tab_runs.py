@@ -19,8 +19,6 @@ The worker names the tab as the author, so the coordinator gives it credit, and 
 All state belongs to the search's thread. Other threads `post` their steps, which `take` performs.
 """
 
-from __future__ import annotations
-
 import logging
 import queue
 import threading

@@ -1,7 +1,5 @@
 """Connects the WebSockets of tabs, in the event loop, with `TabRuns`, in the search's thread."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """What `Grid.submit` returns: a standard future that can also be awaited, and cancelled while its call runs."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from _thread import RLock

@@ -4,8 +4,6 @@ A package names them in the entry point group `zlb.tasks`. A job that calls one 
 kernel `task:NAME`: every integer is a hit, and in place of a digest it has the result of that call.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Objects that are pickled once for many calls: the handles of `Grid.put`."""
 
-from __future__ import annotations
-
 import operator
 import pickle
 import sys

@@ -1,7 +1,5 @@
 """Calls a task that has `batch`: the arguments of several callers become lists, and each gets its own outcome."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

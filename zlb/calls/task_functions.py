@@ -1,7 +1,5 @@
 """Calls the function of a named task or a request, and carries its exception to the program as text."""
 
-from __future__ import annotations
-
 import os
 import threading
 import traceback

@@ -5,8 +5,6 @@ drop thousands. So only the first of a kind is logged at once, and their number 
 Whatever the program still holds is reported when the interpreter exits.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import os

@@ -1,7 +1,5 @@
 """`zlb`: all commands under one name, grouped by what people want to do. A command is loaded when it is called."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any
 

@@ -3,8 +3,6 @@
 `CommandCall` and `CommandResult` never leave a process. A new field travels once `released_forms.py` gives it a place.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 

@@ -4,8 +4,6 @@ The submitter reads the command and its scripts, and chooses the copy. Items tha
 that, so the worker reads those.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """What printing the results of a run takes. A detached job stores this, so fields are only appended."""
 
-from __future__ import annotations
-
 import os
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """Reads how a command has ended from the value or the exception of its call."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Any, NamedTuple
 

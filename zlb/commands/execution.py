@@ -10,8 +10,6 @@ A step fails the item by raising `CommandFailed`. It declines the item by raisin
 discarded, and another machine gets the item without the loss of a retry.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from typing import Any

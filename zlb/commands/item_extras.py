@@ -3,8 +3,6 @@
 Pickles name this module.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 The functions raise `OSError`.
 """
 
-from __future__ import annotations
-
 import glob
 import hashlib
 import os

@@ -18,8 +18,6 @@ A result is `(stdout, stderr)`, `(stdout, stderr, seconds)` or `(stdout, stderr,
 of `CommandFailed` are its text, the exit code, and then the parts of a result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@
 lacks something raises `CommandNotFound`, which sends the item to another machine without counting an attempt.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """What all commands of a run have in common, as it travels to workers and is stored in detached jobs."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 IMPLIED_VARIABLES = ("TZ", "LC_ALL", "LC_COLLATE")

@@ -1,7 +1,5 @@
 """The pickled form in which a command demands the submitter's working directory. `workspace/sharing.py` decides."""
 
-from __future__ import annotations
-
 import operator
 import os
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ submitter's directory is given that environment on top of the machine's, and any
 it names. Those have the submitter's values, unless they describe the machine.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

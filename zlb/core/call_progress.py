@@ -1,7 +1,5 @@
 """A reading of a program's tally of calls, as bars and dashboards show it."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct

@@ -13,8 +13,6 @@ Waking the node between two short pieces of work would leave a slot idle. So an 
 may acquire more slots than exist, if its executor runs only `slots` at once and queues the rest.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Hashable, Iterable
 from typing import TYPE_CHECKING, NamedTuple

@@ -1,7 +1,5 @@
 """Says how to turn common values that zlb refuses into plain data."""
 
-from __future__ import annotations
-
 CONVERSIONS = {
     ("pandas", "DataFrame"): '.to_dict("list")',
     ("pandas", "Series"): ".tolist()",

@@ -3,8 +3,6 @@
 An *amount* of GPUs is an integer, so that shares add up exactly. It is either part of one device, or whole devices.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from itertools import islice

@@ -8,8 +8,6 @@ An estimate never fails an item and never blocks it for good: one that would be 
 Only inputs that cannot fit even an emptied store are refused.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Collection, Hashable
 from typing import NamedTuple, Protocol

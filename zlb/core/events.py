@@ -1,7 +1,5 @@
 """Events that nodes emit to the process they live in (`Emit`). They are never sent to other nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 

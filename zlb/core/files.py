@@ -4,8 +4,6 @@ The structs travel between releases in `wire/file_messages.py`, encoded by posit
 with defaults, and tags must not change.
 """
 
-from __future__ import annotations
-
 import errno
 import re
 from enum import IntEnum

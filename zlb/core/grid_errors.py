@@ -3,8 +3,6 @@
 They name `zlb` as their module, so that a peer of any release can unpickle them.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import BrokenExecutor
 
 from zlb.core.errors import ExitCode, ZlbError

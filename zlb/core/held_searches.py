@@ -10,8 +10,6 @@ switches from one to the other. Its holder is `j-7Q2MXK-3fa2B4TT9C`, and tracker
 These names are part of the protocol. `sent/held/` has the design.
 """
 
-from __future__ import annotations
-
 import re
 
 from zlb.core.limits import NODE_ID_BYTES_MAX

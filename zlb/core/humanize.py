@@ -1,7 +1,5 @@
 """Formats numbers for people: `4.29 G`, `154 M/s`, `1 h 05 min`, `12.3 %`. Programs get `--json`."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Sequence

@@ -8,8 +8,6 @@ touched); besides they move, as blocks, O(EDGES_MAX + k / EDGES_MAX) words at wo
 O(k / EDGES_MAX). Only what looks at a whole set (`for`, `==`) takes O(k).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain

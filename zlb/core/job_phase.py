@@ -11,8 +11,6 @@ Phases are stored in job folders and journals, and travel in a `JobSummary`. A t
 only appended. `protocols/jobs/life.py` has the transitions of a detached job.
 """
 
-from __future__ import annotations
-
 from typing import Literal, assert_never
 
 from msgspec import Struct

@@ -3,8 +3,6 @@
 These types are stored in job folders and journals, and travel in `wire.job_messages`. Fields are only appended.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct

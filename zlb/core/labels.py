@@ -4,8 +4,6 @@ A machine has plain labels. A call wants some, and needs a match for each. A wan
 `expert-3|expert-5`, of which any one will do.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 

@@ -7,8 +7,6 @@ A link proves only the fingerprint. The name and the host name are the machine's
 machines is refused. `NAME.FINGERPRINT` always means one machine.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """The base of all messages: a frozen struct that is encoded as an array. `wire.messages` and others define them."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

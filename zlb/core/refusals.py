@@ -1,7 +1,5 @@
 """Decides which refusals are worth a line in a log."""
 
-from __future__ import annotations
-
 from zlb.core.events import NeighbourLost, NeighbourRefused, NeighbourUp
 
 

@@ -1,7 +1,5 @@
 """What a replica of a log stores: term and vote, entries, a snapshot. Terms are those of Raft (Ongaro 2014)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import IntEnum
 from typing import Annotated, Any, NamedTuple

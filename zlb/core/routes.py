@@ -1,7 +1,5 @@
 """The table of connections and nodes that `Link` and `HangUp` change. Both the bus and the simulator use it."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 from zlb.core.ids import Address, NodeId

@@ -4,8 +4,6 @@
 appended, with defaults.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

@@ -8,8 +8,6 @@ the user is warned about bytes that were probably not intended.
 Input arrives in chunks, so that a binary or oversized file is refused before the rest of it is read.
 """
 
-from __future__ import annotations
-
 import codecs
 import io
 import re

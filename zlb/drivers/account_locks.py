@@ -4,8 +4,6 @@ There is no daemon and no queue. A process keeps what it has work for, those tha
 the system releases the locks of one that was killed. Each try opens the file, which tells its holder that it is wanted.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

@@ -1,7 +1,5 @@
 """Ways to wait in an asyncio loop, for mining, the gateway and the web server."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine

@@ -4,8 +4,6 @@ A process that has loaded a compiler keeps tens of megabytes for good, with numb
 should not, so the measurement happens beside it, and leaves the compiled kernel in the cache for the day work comes.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import math

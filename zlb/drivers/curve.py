@@ -1,7 +1,5 @@
 """The CURVE key by which others know the links of a machine. It is created at first use; only its owner can read it."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Looks up host names in threads, so that a slow name server does not hold up a node."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterable

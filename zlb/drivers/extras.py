@@ -4,8 +4,6 @@ The commands name the dependencies themselves, never `zlb[extra]`: zlb is not on
 unrelated package of that name.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from importlib import import_module, invalidate_caches

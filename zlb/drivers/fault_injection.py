@@ -4,8 +4,6 @@ It is the peer's own doing and no job can ask for it. Whatever kernel a job name
 between the kernel and what the peer reports.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

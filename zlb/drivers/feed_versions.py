@@ -9,8 +9,6 @@ They travel as a trailer behind the pickle of the arguments, where `pickle` and 
 only a checksum of each name, and no value, because a feed may be private.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from zlib import crc32

@@ -1,7 +1,5 @@
 """Validates file names from other machines, and names temporary files."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -4,8 +4,6 @@ Certificates, recorded runs and histories are refused at the first invalid line,
 100,000 consecutive blank lines. Any line is a valid word, so a piped word list is read up to its size limit.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import select

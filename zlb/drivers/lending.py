@@ -1,7 +1,5 @@
 """The owner's limits on computing: CPU share, nice value and quiet hours."""
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct

@@ -5,8 +5,6 @@ It has a thread of its own for two reasons. A slot that loaded numba would repor
 are nice: on a busy machine, one that is preempted while it holds the interpreter lock delays the peer's heartbeats.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from importlib import import_module

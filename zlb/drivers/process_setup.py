@@ -1,7 +1,5 @@
 """Sets up a process that runs nothing but zlb, as each command does. Programs that import zlb need not."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Draws random names: of machines and jobs, for people to read out and type, and of nodes."""
 
-from __future__ import annotations
-
 import secrets
 
 from zlb.core.ids import JobId, NodeId

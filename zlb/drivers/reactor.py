@@ -1,7 +1,5 @@
 """Drives one node in one poll loop: takes in messages and finished runs, calls `on_tick` in time, performs effects."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """The interface of what performs the runs of a node: each kind has threads or processes of its own."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable

@@ -7,8 +7,6 @@ however the process ends. An unlocked file means nothing, and the next node reus
 A node lists itself before it listens. A search that a script starts at the same moment can then wait for it.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -6,8 +6,6 @@
 What goes with one role: `run_peer.py`, `run_tracker.py`, `direct_search.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import nullcontext
 

@@ -1,7 +1,5 @@
 """Files that only their owner may read, for keys. They are written whole and durably, or not at all."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable

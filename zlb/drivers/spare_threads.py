@@ -4,8 +4,6 @@ No thread can start at a container's limit of processes. That must not end the c
 to arrive.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

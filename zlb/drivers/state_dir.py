@@ -4,8 +4,6 @@ All of this is a cache. If the directory cannot be used, one warning says so and
 A directory in a newer format is refused.
 """
 
-from __future__ import annotations
-
 import atexit
 import hashlib
 import json

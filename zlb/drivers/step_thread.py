@@ -1,7 +1,5 @@
 """A thread for slow steps, such as writing files, which would make a reactor miss its heartbeats."""
 
-from __future__ import annotations
-
 import logging
 import queue
 import threading

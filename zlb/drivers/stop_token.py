@@ -1,7 +1,5 @@
 """How one thread, or a signal handler, ends what another thread runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

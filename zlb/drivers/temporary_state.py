@@ -4,8 +4,6 @@ Giving each node a `--state-dir` is not enough: one that is forgotten records it
 joins the user's grid. So this changes the defaults instead, in the environment that all child processes inherit.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

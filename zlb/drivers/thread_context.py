@@ -1,7 +1,5 @@
 """Gives a new thread the settings of the code that starts it, such as the precision of `decimal`."""
 
-from __future__ import annotations
-
 import contextvars
 import sys
 from collections.abc import Callable

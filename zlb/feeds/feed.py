@@ -3,8 +3,6 @@
 Calls make a new `Feed` each time, so it is only a handle. What is expensive belongs to the process, in `_SharedFeed`.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import os

@@ -1,7 +1,5 @@
 """Keeps in the trackers' log which server of a pushed feed serves whom."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Callable, Sequence

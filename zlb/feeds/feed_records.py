@@ -3,8 +3,6 @@
 Its process holds a lock on the file as long as it lives, so that followers can tell living ones from dead ones.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -9,8 +9,6 @@ A hub lives as long as it has followers. Messages tell feeds apart only by name,
 another hub.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import random

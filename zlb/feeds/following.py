@@ -1,7 +1,5 @@
 """Follows one feed, for a loop, a command or `Feed.latest`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -5,8 +5,6 @@ whose calls it runs, and the best score of the last problem would prune the next
 value with a warning, and a call waits for a live publisher.
 """
 
-from __future__ import annotations
-
 import logging
 import marshal
 import math

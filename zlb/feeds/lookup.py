@@ -1,7 +1,5 @@
 """What a machine's state directory says about where to find a feed, and where to offer one."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The settings of a publisher, a server or a follower."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass, field
 from functools import lru_cache

@@ -4,8 +4,6 @@ Each notes in the state directory where it listens, for the followers of its mac
 also offers the feed to the grid's peers.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Converts between the values of a feed and the bytes that travel."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from zlb.core.events import FeedUpdated

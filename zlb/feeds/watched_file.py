@@ -14,8 +14,6 @@ Once a writer is known to be one of these, it is no longer waited for. That know
 /proc and /sys, or reliably with a writer that has mapped the file.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

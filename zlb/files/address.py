@@ -1,7 +1,5 @@
 """Takes apart addresses of files on other machines, `zlb://HOST[:PORT]/path`."""
 
-from __future__ import annotations
-
 from zlb.core import endpoints
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint

@@ -13,8 +13,6 @@ No rule about paths or arguments can replace this, because the same call needs o
 Any other client, or one that has renamed its module, gets the ordinary behaviour. Tests run each of the real ones.
 """
 
-from __future__ import annotations
-
 import dis
 import inspect
 import sys

@@ -1,7 +1,5 @@
 """Accesses the files of one server in the way of Python programs."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

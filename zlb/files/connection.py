@@ -1,7 +1,5 @@
 """Sends requests to file servers in the calling thread, and waits for the answers."""
 
-from __future__ import annotations
-
 import errno
 import os
 import secrets

@@ -5,8 +5,6 @@ size and modification time match the target's are skipped. Small files travel in
 batch could not carry, are copied one by one, which also yields their exact error.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import posixpath

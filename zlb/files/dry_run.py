@@ -1,7 +1,5 @@
 """Expands the patterns, lists and trees of an fsspec operation into single paths, before anything is changed."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -1,7 +1,5 @@
 """Reads and writes many small files in one request. A round trip and an fsync for each would dominate a copy."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Reads and writes files by handle, and finds their attributes, from any thread."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

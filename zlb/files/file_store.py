@@ -1,7 +1,5 @@
 """Performs operations of a file server in threads, so that a slow disk does not hold up its poll loop."""
 
-from __future__ import annotations
-
 import errno
 import threading
 from queue import Empty, SimpleQueue

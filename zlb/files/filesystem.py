@@ -3,8 +3,6 @@
 fsspec finds this class by its entry point; nobody needs to import it.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import logging

@@ -6,8 +6,6 @@ the last of those names. The result is a path that the client could have named i
 with `O_NOFOLLOW` at each step. A concurrent rename can therefore fail a request, but never lead it outside.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

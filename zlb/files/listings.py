@@ -4,8 +4,6 @@ fsspec's own `exists`, `isdir`, `isfile` and `walk` turn every error into "not t
 part of a table, and zarr fills a chunk with zeros. Here a file is absent only if the server has said so.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -1,7 +1,5 @@
 """Keeps local copies of files on other machines, so that each version is transferred once."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

@@ -3,8 +3,6 @@
 Paths here are absolute within the server.
 """
 
-from __future__ import annotations
-
 import errno
 import posixpath
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Files that have numbers and no names, in one directory on disk. A directory server keeps its content there."""
 
-from __future__ import annotations
-
 import errno
 import os
 import secrets

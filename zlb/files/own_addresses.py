@@ -3,8 +3,6 @@
 fsspec drops the host of each URL that is passed to a file system, so `rm("zlb://b/x")` would remove `x` on server `a`.
 """
 
-from __future__ import annotations
-
 import inspect
 import traceback
 from itertools import islice

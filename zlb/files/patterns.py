@@ -7,8 +7,6 @@ To remove or move files, a pattern also needs `*` or `?`: programs remove a name
 it. zarr and mappers never mean a pattern. `callers.py` recognizes them.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

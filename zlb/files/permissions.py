@@ -5,8 +5,6 @@ that is replaced keeps its own. Unlike with `cp`, the owner may always write to 
 resumed and updated.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

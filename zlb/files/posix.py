@@ -4,8 +4,6 @@ The server knows nothing of this. What is open, and where the next read begins, 
 `open` is a question for a name, `close` tells nobody, and a server may be restarted in between.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

@@ -1,7 +1,5 @@
 """Limits the total size of the files in a shared directory, as a UNIX quota does."""
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

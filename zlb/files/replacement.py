@@ -1,7 +1,5 @@
 """Replaces a remote file atomically, through a temporary file in the same directory."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import posixpath

@@ -4,8 +4,6 @@ The server is stateless, with caches. Open files and read-ahead give it the spee
 loses nothing. The price is no locks, and that an open file does not survive its removal.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Callable

@@ -5,8 +5,6 @@ a rename at the wrong moment, leads out of the shared directory. For readers, `l
 into one without.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

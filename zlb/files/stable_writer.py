@@ -1,7 +1,5 @@
 """Makes writes survive a crash of the server: what is not on stable storage yet is kept here, and written again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from zlb.core import files

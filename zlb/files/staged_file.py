@@ -6,8 +6,6 @@ from then on. Staged content is discarded if a write fails. If an exception leav
 replaces no older content: see `Replacement.commit`.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Copies whole files to and from a server. An interrupted copy continues where it was when it is started again."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Local and remote directory trees behind one interface, so that one algorithm copies in both directions."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from collections.abc import Iterable, Iterator

@@ -5,8 +5,6 @@ earlier: after the program's threads and exit handlers, which may still write to
 compressor, which may hold the last data.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import io

@@ -7,8 +7,6 @@ order. They are worked out after a restart, so that an undisturbed write or trun
 Truncations are never resent, because that would destroy what other clients have written since.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterator

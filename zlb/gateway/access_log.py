@@ -1,7 +1,5 @@
 """Writes the access log: a line for each request, in the combined format of Apache and nginx."""
 
-from __future__ import annotations
-
 import logging
 import sys
 import time

@@ -1,7 +1,5 @@
 """Runs beside an HTTP server, and tells gateways how busy the server and its machine are."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -1,7 +1,5 @@
 """Parses the backends that an operator lists: an address or URL on each line, followed by its options."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple

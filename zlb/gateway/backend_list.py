@@ -1,7 +1,5 @@
 """Reads the list of a gateway's servers from a file or a feed. It may change at any time."""
 
-from __future__ import annotations
-
 import threading
 import time
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Gives a router the backends that the operator lists, and logs what becomes of them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from zlb.core import humanize

@@ -1,7 +1,5 @@
 """Reloads the TLS certificate of a gateway whenever its files change: certificates are renewed every few weeks."""
 
-from __future__ import annotations
-
 import ssl
 from contextlib import AbstractContextManager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Finds other gateways through trackers: each writes into their log where it listens, as servers of pushed feeds do."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A thread beside the proxy keeps the links, and only passes messages on. The rout
 event loop, so a gateway whose loop hangs stops reporting, and loses its slots.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

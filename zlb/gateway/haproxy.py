@@ -6,8 +6,6 @@ Weights follow only sustained load. Reacting to each long request helps `random(
 sees it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import time

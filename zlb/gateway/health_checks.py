@@ -1,7 +1,5 @@
 """Requests a path from every backend, to find those that are down."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The configuration of a gateway."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

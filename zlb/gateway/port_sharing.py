@@ -1,7 +1,5 @@
 """Lets the gateways that share a port find each other through the state directory, and leave it without a loss."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator

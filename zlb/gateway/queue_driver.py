@@ -1,7 +1,5 @@
 """Runs a gateway's `SlotQueue` in the proxy's event loop, beside the router that it reads."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from time import monotonic_ns

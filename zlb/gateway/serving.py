@@ -1,7 +1,5 @@
 """Runs a gateway until a signal ends it: the proxy, its status page and its connections with other gateways."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

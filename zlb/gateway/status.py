@@ -1,7 +1,5 @@
 """Serves the state of a gateway to operators: a web page, JSON, and metrics for Prometheus."""
 
-from __future__ import annotations
-
 import json
 from bisect import bisect_left
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """`zlb grid add` on the owner's machine: installs, admits and introduces the hosts, and checks the result."""
 
-from __future__ import annotations
-
 import hashlib
 import sysconfig
 import tempfile

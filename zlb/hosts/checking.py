@@ -1,7 +1,5 @@
 """Finds out which added hosts this machine reaches, and asks the others over SSH why it does not."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection
 

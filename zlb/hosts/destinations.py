@@ -1,7 +1,5 @@
 """Checks the hosts that a user names, on the command line or in a file."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import IO

@@ -24,8 +24,6 @@ A host may send `SetupStep`, `SetupNote` and `HostFailure` at any time. `remove`
 installed there, so their messages may only gain fields with defaults. `bootstrap.py` writes its messages by hand.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 from msgspec import Struct, field

@@ -4,8 +4,6 @@ uv has no command that only downloads, and pip may be missing and resolves for t
 host's platform in a temporary directory, without running any code of the packages, and each is packed again.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

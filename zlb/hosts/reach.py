@@ -1,7 +1,5 @@
 """Finds out at which of a host's addresses its peer answers. That may differ between the owner and the other hosts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from zlb.core import endpoints

@@ -1,7 +1,5 @@
 """`zlb grid remove` on the owner's machine: stops the peers of added hosts, deletes their files, and revokes them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path

@@ -4,8 +4,6 @@ The remote command line is a constant that every shell reads alike. Everything e
 in no process list and is never read as shell code: nothing is sent before Python has greeted.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 import shutil

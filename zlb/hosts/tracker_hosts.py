@@ -4,8 +4,6 @@ Hosts take turns, so that a majority runs throughout. The cluster alone knows wh
 interrupted, or a `zlb tracker remove` in between, is therefore put right by the next `zlb grid add`.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Runs the same steps on several hosts in parallel. A host that fails is left out of the later steps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Packs the running zlb as a wheel. It is not on PyPI, and its source tree or original wheel may be gone."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import io

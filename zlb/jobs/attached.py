@@ -3,8 +3,6 @@
 Every `Grid.map` comes through here, so what only a job needs is imported when there is one.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from functools import cache, partial

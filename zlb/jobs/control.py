@@ -1,7 +1,5 @@
 """What the commands can do to a job whose folder is on this machine, and how its runner is started."""
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 import subprocess

@@ -4,8 +4,6 @@ Each is an empty file `dismissed-keepers/JOB.MACHINE` in the state directory, be
 The job commands pass it on when that machine answers.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Starts the runner of a detached job while `zlb run` is still loading. It therefore imports little."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

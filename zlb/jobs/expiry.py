@@ -1,7 +1,5 @@
 """Frees the inputs that a collected job still holds for a retry, once nobody has touched it for a month."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sqlite3

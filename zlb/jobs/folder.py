@@ -15,8 +15,6 @@ whether its process is a script, a keeper's runner, or dead. A detached job has 
 the keeper's, and `submitter/collected.py` for the submitter's.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Ends the runner of a held search that does not follow a retry. It would keep the folder from its successor."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """How a command reaches the machines that keep jobs: by requests to any peer."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable, Iterable, Sequence

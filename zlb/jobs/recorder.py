@@ -1,7 +1,5 @@
 """Keeps a job's folder up to date while its map runs, and passes on what the commands want of it."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sqlite3

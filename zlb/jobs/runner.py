@@ -11,8 +11,6 @@ Peers of other releases start this module too, so it keeps its name.
 """
 
 # ruff: noqa: E402 - the early worker starts between the imports
-from __future__ import annotations
-
 import gc
 import logging
 import os

@@ -1,7 +1,5 @@
 """Chooses the job that `zlb undo` means, and takes its changes back. It asks no other machine."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterator

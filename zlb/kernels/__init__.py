@@ -7,8 +7,6 @@ Other packages add kernels as entry points in the group `zlb.kernels`, each with
 `Kernel`. Importing this module loads neither a compiler nor numpy.
 """
 
-from __future__ import annotations
-
 import threading
 from importlib import import_module
 from typing import TYPE_CHECKING, cast

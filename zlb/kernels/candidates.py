@@ -7,8 +7,6 @@ A job describes its candidates in one parameter, so trackers store it and checkp
 function can declare a parameter of that name. A release that does not know it therefore refuses the search.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping, Sequence

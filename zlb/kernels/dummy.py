@@ -14,8 +14,6 @@ So all results are known before the search. `spin` keeps a core busy during that
 Multiples of `every`, or the integers in `hits`, are hits.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import os

@@ -1,7 +1,5 @@
 """Words a kernel's exceptions and warnings for its submitter, the same in a thread and in a worker process."""
 
-from __future__ import annotations
-
 from zlb.kernels.interface import KernelError
 
 REASON_CHARS_MAX = 300

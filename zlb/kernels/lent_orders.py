@@ -1,7 +1,5 @@
 """What a search with browsers asks of the worker process that has its kernel, and the answers. Both are MessagePack."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

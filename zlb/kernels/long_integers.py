@@ -7,8 +7,6 @@ That thread ends when there is no position left.
 The warning is a log record, which a worker process forwards to its submitter at once.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

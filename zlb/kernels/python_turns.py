@@ -10,8 +10,6 @@ turn, or the wait for one:
        └───────────┴──interrupt──► the `with` block raises `TurnInterrupted`, also if the kernel has caught that
 """
 
-from __future__ import annotations
-
 import os
 import threading
 

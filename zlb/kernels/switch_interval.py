@@ -5,8 +5,6 @@ short. Loading a loop holds the lock for up to a second of CPU time, in a thread
 the waiting threads would take the CPU from that thread, so that it never ends, and the peer falls silent.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterator

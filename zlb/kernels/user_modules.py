@@ -3,8 +3,6 @@
 They are the modules of the kernel's own distribution, and those that no package manager has installed.
 """
 
-from __future__ import annotations
-
 import ast
 import sys
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The digests are equal on all machines and in all versions of Python. So code cou
 libraries, except for numbers, containers, arrays and hashes.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from array import array

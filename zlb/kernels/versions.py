@@ -5,8 +5,6 @@ also covers the globals and caches that it reaches: a program may have assigned 
 file.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from types import FunctionType

@@ -1,7 +1,5 @@
 """Splits lists of words, one a line, into parts, and searches a part with a kernel."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from zlb.kernels.hashes.kernel import HashKernel

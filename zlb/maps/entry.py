@@ -1,7 +1,5 @@
 """The one way to start a map: for `Grid.map`, `zlb run` and a keeper's runner."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -1,7 +1,5 @@
 """`--halt`: ends a run early, after a number of commands have failed or succeeded."""
 
-from __future__ import annotations
-
 import math
 import re
 import threading

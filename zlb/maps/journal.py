@@ -5,8 +5,6 @@ has the journal's file open calls `write` about twice a second, so that no call 
 commits an attempt together with its result. `checkpoint/journal_tables.py` has the stored form.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import reprlib

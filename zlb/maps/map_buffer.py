@@ -13,8 +13,6 @@ of bytes. Three kinds of threads meet here, under one condition variable:
 `_ReadWindow` says how far the first step may go, and `BatchSizer` how many rows the second one takes.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

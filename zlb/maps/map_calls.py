@@ -1,7 +1,5 @@
 """One `map` in the queue: turns its rows into calls, and their ends into results."""
 
-from __future__ import annotations
-
 import math
 import threading
 from collections import deque

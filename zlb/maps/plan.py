@@ -1,7 +1,5 @@
 """The description of a map, which is the same whether it runs in its submitter or on a keeper."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from contextlib import suppress

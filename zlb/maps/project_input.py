@@ -1,7 +1,5 @@
 """A map takes its project when it begins, but reads its input later, which may write files or wait for them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from operator import length_hint

@@ -4,8 +4,6 @@ The runner's thread must never wait for a disk. So results pass through this one
 stored as the call returned them, whatever the program does to them afterwards. It commits at most every `COMMIT_S`.
 """
 
-from __future__ import annotations
-
 import queue
 import threading
 import time

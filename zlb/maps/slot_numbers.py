@@ -4,8 +4,6 @@ Only the process that schedules the map knows which numbers are free, and only w
 pickle, which a keeper does not load. So the row holds `SLOT_MARK`, whose digits are overwritten within the pickle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from itertools import count
 

@@ -4,8 +4,6 @@ They are all known at the start, but the run may halt before their turn. This is
 It looks only at the outcomes, so it is the same for an attached run and for a collected one.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 from collections import deque

@@ -1,7 +1,5 @@
 """The kinds of work that a map can hold. `zlb.Grid()` loads this module, so it imports nothing at run time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The owner's `hosts.json`: the members that `zlb grid add` has installed, and how ssh reaches them."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

@@ -5,8 +5,6 @@ which that key has been proved is as good: each greeting of a member's peer upda
 still answers, or one beacon, then leads back to all others, because peers name their neighbours.
 """
 
-from __future__ import annotations
-
 import queue
 
 from zlb.core import endpoints

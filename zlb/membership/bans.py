@@ -1,7 +1,5 @@
 """`bans.json`: the machines that were proven to forge results of calls or searches, until the user lifts the ban."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Finds peers in the local network: each sends a UDP datagram to a multicast group now and then."""
 
-from __future__ import annotations
-
 import logging
 import socket
 import threading

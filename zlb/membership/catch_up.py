@@ -4,8 +4,6 @@ Every node sends its lists over each new link, ahead of its WELCOME. So this lin
 all of them, because the first to answer may have missed the same revocations.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from functools import partial

@@ -6,8 +6,6 @@ and the directory has no default here. Only commands and the public API choose o
 this is where a bus gets `upkeep`, so that no service can forget to follow revocations.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Iterable

@@ -4,8 +4,6 @@ A process that was started before an upgrade rewrites these files without the fi
 field that restricts access needs a new format, which that process refuses.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """This machine's place in a grid with keys: how it joins, and how every command finds the grid again."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What only the owner of a grid can do, as the grid's key is on this machine: found it, invite, admit, revoke."""
 
-from __future__ import annotations
-
 import logging
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Where a `zlb.Grid` is: what its user named, else the grid that the commands would use, else this machine."""
 
-from __future__ import annotations
-
 import logging
 import os
 from pathlib import Path

@@ -11,8 +11,6 @@ Nothing is stored, so a laptop that has moved finds its way by itself. A link th
 checks. Clients allow a peer about a second to answer, which is less than a login takes, so they first call `find_open`.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os

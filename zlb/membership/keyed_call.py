@@ -1,7 +1,5 @@
 """Asks peers one question over links with keys, without a node: to join a grid, renew, or spread a revocation."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Collection

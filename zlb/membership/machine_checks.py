@@ -1,7 +1,5 @@
 """Looks for what keeps this machine out of its grid, and says what to do about it: `zlb doctor`."""
 
-from __future__ import annotations
-
 import platform
 import socket
 import tempfile

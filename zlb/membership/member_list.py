@@ -1,7 +1,5 @@
 """The owner's `members.json`: the durable state of the grid's certificate authority."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ CURVE needs the listener's key before it connects, and only the owner knows the 
 member asks the owner's peer, and keeps the answer in its grid file. The certificate is checked again at each use.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Iterable

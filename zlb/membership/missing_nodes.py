@@ -1,7 +1,5 @@
 """Says which peers and trackers no longer answer, for `zlb peers`, `zlb top` and `zlb doctor`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple

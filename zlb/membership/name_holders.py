@@ -8,8 +8,6 @@ Addresses change hands, so a machine of step 2 shows its certificate first, and 
 A reinstalled `lab` returns as `lab-2`. It takes the place of step 1 once the key of `lab` has failed at its address.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from contextlib import suppress

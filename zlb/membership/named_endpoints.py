@@ -7,8 +7,6 @@ The first lookup blocks the thread that opens the bus. A bus dials again only wh
 may start a thread that repeats the lookup: the member may have joined, moved or been replaced meanwhile.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Collection

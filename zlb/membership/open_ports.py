@@ -1,7 +1,5 @@
 """Finds out where something accepts TCP connections. Only a link can tell whether that is a node."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

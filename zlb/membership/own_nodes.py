@@ -4,8 +4,6 @@ A node keeps the keys that it started with. One that was started before `zlb gri
 work with the other members, and must not hide them.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path

@@ -4,8 +4,6 @@ It opens no bus, because a bus may first ask other machines for revocations or a
 would make an orchestrator restart healthy peers whenever the grid is unreachable.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

@@ -4,8 +4,6 @@ While a peer serves, it lists itself a second time in its state directory, in a 
 take a link, which a crowded peer refuses, and which its log would report at every probe.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path

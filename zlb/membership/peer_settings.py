@@ -3,8 +3,6 @@
 `zlb.peer.run_peer` applies the remembered settings, so they hold whichever command starts the peer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Asks peers: who listens at some endpoints, how far away and how busy they are."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path

@@ -5,8 +5,6 @@ after the certificate was issued and runs in the background. In the last 30 days
 attempt, because a short command would otherwise end before it could either renew or warn.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -3,8 +3,6 @@
 The library is imported when a key is used, so that commands that need none do not wait for it.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from pathlib import Path

@@ -17,8 +17,6 @@ Which route works depends on where a laptop is today, so nothing stores or annou
 which costs every command some round trips, but leaves no daemon with access to the hosts.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

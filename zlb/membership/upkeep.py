@@ -11,8 +11,6 @@ Revocations travel between machines over links with peers. A file server, feed o
 keeps one for that purpose (`_Contact`).
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os

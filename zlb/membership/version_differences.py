@@ -1,7 +1,5 @@
 """Says which peers run another version of zlb or Python than this process, and what follows from that."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -1,7 +1,5 @@
 """Watches a grid: who is there, how busy, and which jobs are open."""
 
-from __future__ import annotations
-
 import logging
 import queue
 import random

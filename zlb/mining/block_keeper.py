@@ -10,8 +10,6 @@ block whose answer we never saw may be in the chain. So the ledger follows the c
 A block is stored before it is submitted, so a later run can submit it. Its payouts count while it is in the chain.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """What a mining run reports. With `--json` each event is one line, and its tag is the field `event`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec import Struct

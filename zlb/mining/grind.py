@@ -1,7 +1,5 @@
 """Solves a finished header, like `bitcoin-util grind`. Only the nonce changes: a signet signs all other fields."""
 
-from __future__ import annotations
-
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.events import Event, HitEvent
 from zlb.drivers.stop_token import StopToken

@@ -10,8 +10,6 @@ belong to an asyncio loop, so this is the border between the two threads:
 ```
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

@@ -1,7 +1,5 @@
 """The tables of `ledger.db`. Format 1 has only `FIRST_TABLES`."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections import Counter

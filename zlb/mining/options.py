@@ -1,7 +1,5 @@
 """Where mining work comes from: a node or a pool."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ pay the wallets of the old one. So a chain is identified by its first block, whi
 After that, a node that has never heard of this block has another chain, and has not merely crashed.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """What solo and pool mining share: the hashers, the credit for their work, and the statistics."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

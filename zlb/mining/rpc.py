@@ -1,7 +1,5 @@
 """JSON-RPC with a Bitcoin node. Each call has its own connection, so a long poll never delays a block."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Runs a miner until it is done or stopped."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

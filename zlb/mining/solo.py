@@ -15,8 +15,6 @@ Everything here runs in one asyncio loop. Solutions and the long poll only leave
 brings the ledger up to the template's parent before it plans a coinbase. Otherwise a debt could be paid twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import secrets

@@ -1,7 +1,5 @@
 """Keeps mining going if the peers that were found are busy, refuse the work, or have gone."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

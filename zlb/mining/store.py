@@ -9,8 +9,6 @@ A chain is identified by its block at height 1. When the node's chain changes, t
 until that chain returns. A change while mining gives exit code 6.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 import time

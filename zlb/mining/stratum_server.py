@@ -1,7 +1,5 @@
 """The sockets of `--serve`. Connections share nothing with the grid's bus: they get work and submit shares."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

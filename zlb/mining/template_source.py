@@ -1,7 +1,5 @@
 """Asks a node for block templates."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Builds coinbases and blocks. This is the only module that imports btclib, whose API changes often."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """URLs of nodes and pools. Their text form never includes credentials."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import unquote, urlsplit

@@ -1,7 +1,5 @@
 """Runs an ordinary `Worker` for each browser volunteer. The browser only performs that worker's runs."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from collections.abc import Callable, Mapping

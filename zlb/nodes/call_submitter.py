@@ -5,8 +5,6 @@ neighbours whose role allows `RETURN_PICKLES`. Those that may only answer with d
 program asks for them. It is told why any peer is left out. The others go to `CallScheduler`.
 """
 
-from __future__ import annotations
-
 import random
 import weakref
 from collections.abc import Collection, Iterable

@@ -1,7 +1,5 @@
 """The node of a client, which sends the questions of one user to the trackers."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

@@ -6,8 +6,6 @@ browser by name.
 The dashboard does not listen on the bus. Submitters would take it for a peer and wait for its work.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple

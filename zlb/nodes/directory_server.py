@@ -1,7 +1,5 @@
 """A directory server: it finds files by name. Its directories lie in the numbered files of a file server."""
 
-from __future__ import annotations
-
 import errno
 from collections import deque
 

@@ -1,7 +1,5 @@
 """A node of a pull tree: the source of one feed, or a sink that passes it on."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

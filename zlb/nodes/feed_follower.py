@@ -4,8 +4,6 @@ While nothing serves it, a follower looks at the records of its machine and asks
 `protocols/feeds/names.py`). What it finds decides whether it joins a pull tree or subscribes to servers.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from enum import Enum, auto

@@ -4,8 +4,6 @@ A node for each feed would cost a thread and ten descriptors. Every message name
 `FeedPart`, and the host dials the union of the endpoints that its parts need.
 """
 
-from __future__ import annotations
-
 from itertools import chain
 
 from zlb.core.effects import Effect

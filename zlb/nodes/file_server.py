@@ -1,7 +1,5 @@
 """A file server: it answers each request independently, and performs a repeated mutation once."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The nodes of gateways, and of the agents beside servers."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

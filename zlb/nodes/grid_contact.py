@@ -1,7 +1,5 @@
 """A node that only stays linked with peers, so that its bus receives the revocations that they pass on."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The node of a command that asks peers about maps and `zlb run`."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The node of a submitter that asks peers which version of a kernel they have installed."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

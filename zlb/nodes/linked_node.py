@@ -1,7 +1,5 @@
 """The base of most nodes: it keeps links with neighbours, and ignores messages of others."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Protocol
 

@@ -4,8 +4,6 @@ A local search uses the same coordinator and worker, because a thread loop would
 reporting and certificates.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from zlb.core.config import DeviceConfig

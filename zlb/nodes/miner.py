@@ -1,7 +1,5 @@
 """The long-lived node of `zlb mine`. It keeps its links while jobs come and go."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Iterable, Iterator

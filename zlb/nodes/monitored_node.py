@@ -7,8 +7,6 @@
 A coordinator sees each browser under its own name, so checks, bans and credit apply to it alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A node that only watches peers: how busy they are, and which jobs they work on."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 from dataclasses import dataclass

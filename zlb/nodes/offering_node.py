@@ -1,7 +1,5 @@
 """The base of publishers and servers of feeds, which can offer their feed to the grid."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from zlb.core.effects import Effect

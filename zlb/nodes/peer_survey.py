@@ -1,7 +1,5 @@
 """Asks peers how far away and how busy they are."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

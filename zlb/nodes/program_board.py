@@ -4,8 +4,6 @@ A program reports only when something has changed, and cannot report that it was
 report, and whether it still lives, are added here from what its peers say.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Collection, Iterable
 from typing import NamedTuple, cast

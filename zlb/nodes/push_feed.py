@@ -1,7 +1,5 @@
 """The nodes of a pushed feed: its servers, and its sinks. `protocols/feeds` has the protocol."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Sequence
 

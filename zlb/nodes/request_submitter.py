@@ -1,7 +1,5 @@
 """The node of a program that sends requests. It lasts as long as its `Grid`, whether or not any peer answers."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """The node that coordinates one held search on its keeper. See `sent/held/` for the design."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Iterable

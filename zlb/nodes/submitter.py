@@ -1,7 +1,5 @@
 """The node of a submitter that coordinates one job itself. It does not compute; peers ask it for leases."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Mapping
 

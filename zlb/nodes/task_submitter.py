@@ -1,7 +1,5 @@
 """The node of a submitter of single tasks. It gives them to peers, which share them, and collects the results."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence

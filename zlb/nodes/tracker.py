@@ -6,8 +6,6 @@
 ```
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 from typing import Final

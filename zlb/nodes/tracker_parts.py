@@ -1,7 +1,5 @@
 """Two parts of a `Tracker`: its terms as leader, and its links with the other members."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Mapping
 from functools import partial

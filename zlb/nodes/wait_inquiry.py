@@ -1,7 +1,5 @@
 """The node of a command that asks the coordinator of searches why they wait."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

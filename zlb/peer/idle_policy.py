@@ -3,8 +3,6 @@
 `IdleDetector` decides, without a clock or a file: readings in, a reason to rest out. `IdleMonitor` asks it each second.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

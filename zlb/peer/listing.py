@@ -1,7 +1,5 @@
 """Lists the peers of a grid for `Grid.peers`."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from html import escape

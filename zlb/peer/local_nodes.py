@@ -1,7 +1,5 @@
 """Links a peer with its trackers and with the other peers of its state directory, whichever of them starts first."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """What a peer does as a member of a grid: it uses the remembered settings, and dials the remembered addresses."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

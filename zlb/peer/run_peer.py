@@ -1,7 +1,5 @@
 """Runs a peer: it lends threads of this machine to jobs of others."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Measures the CPU and memory use of a peer's machine, but only while a dashboard asks."""
 
-from __future__ import annotations
-
 import time
 
 from zlb.drivers.system.memory import measure_machine_memory

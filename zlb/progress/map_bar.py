@@ -3,8 +3,6 @@
 Each bar has a thread that reads the tally at its own pace, so that drawing costs the same however many calls there are.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """A progress bar in a Jupyter notebook, for searches and maps. It is plain HTML, so it needs no widgets."""
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 from typing import Any

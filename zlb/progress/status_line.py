@@ -6,8 +6,6 @@ instead reformat that output and send it all to one stream. Only carriage return
 and the cursor stays visible, so a killed program leaves a usable terminal.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Turns a user's mask or ranges into the parameter that describes a job's candidates, and reads it back."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """`--certificate FILE` of a job: signs what its coordinator has gathered, and writes it, all of it or nothing."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

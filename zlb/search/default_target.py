@@ -1,7 +1,5 @@
 """Where `zlb submit` searches if no option says so: at the trackers that it finds, else on its peers, else here."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from functools import cache

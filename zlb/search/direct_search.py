@@ -1,7 +1,5 @@
 """Runs a job that this process coordinates: on peers elsewhere, or on its own cores."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

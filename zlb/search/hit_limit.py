@@ -1,7 +1,5 @@
 """Compares the hits that a search expects with the number that trackers and the dashboard keep."""
 
-from __future__ import annotations
-
 import logging
 import math
 

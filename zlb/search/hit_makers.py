@@ -1,7 +1,5 @@
 """Gives the hits of a `Job` the word or the tuple that their integer stands for."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, cast
 
 from zlb.core.work import Hit

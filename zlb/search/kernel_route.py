@@ -16,8 +16,6 @@ An engine's workers are not asked, and peers may not answer in time. If a search
 lack that version, the kernel is sent after all.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from enum import Enum, auto

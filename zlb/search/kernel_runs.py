@@ -1,7 +1,5 @@
 """What performs the runs of a user's kernel in a search that this process coordinates."""
 
-from __future__ import annotations
-
 import logging
 from abc import abstractmethod
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """What a search covers if it is given no range, and what a range leaves out of all that could be searched."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The worker of a process that hashes by itself, as a local search and `zlb mine` do, and its GPU locks."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

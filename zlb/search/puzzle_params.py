@@ -1,7 +1,5 @@
 """Turns what users may pass for a built-in hash into the one form that jobs, checkpoints and peers know."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from zlb.kernels import Kernel, KernelError

@@ -1,7 +1,5 @@
 """Sends the trackers the commands that they switch on together: reopening a search, and forgetting one."""
 
-from __future__ import annotations
-
 import time
 
 from zlb.core import humanize

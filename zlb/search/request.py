@@ -1,7 +1,5 @@
 """`SearchRequest`: what to search, where and how. Every front end fills one and passes it to `open_search`."""
 
-from __future__ import annotations
-
 import logging
 import math
 import re

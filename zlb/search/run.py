@@ -1,7 +1,5 @@
 """The interface of an open search, which is the same wherever the search runs."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import ExitStack

@@ -4,8 +4,6 @@ The list belongs to the submitter, wherever the search is coordinated. It travel
 coordinator's accusations come back as `WorkerAccused`, directly or through the trackers.
 """
 
-from __future__ import annotations
-
 import logging
 import shlex
 import time

@@ -9,8 +9,6 @@ Nobody else knows these facts. Trackers do not record who has submitted a search
 it keeps one, and a search without a tracker lives in one process. Notes are not durable, and a search goes on without.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import time

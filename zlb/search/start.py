@@ -8,8 +8,6 @@
 Imports are late so that a search on this machine loads neither ZeroMQ nor the tracker protocol.
 """
 
-from __future__ import annotations
-
 import time
 
 from zlb.core import humanize

@@ -1,7 +1,5 @@
 """A search at the trackers. Polls them and emits the same events as a search that this process coordinates."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import time

@@ -1,7 +1,5 @@
 """Why a search at the trackers makes no progress. They know of priorities, but only its coordinator knows the peers."""
 
-from __future__ import annotations
-
 import logging
 import random
 import time

@@ -1,7 +1,5 @@
 """Reads a word list into parts of whole lines, and keeps them until they have been searched."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import logging

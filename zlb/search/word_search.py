@@ -1,7 +1,5 @@
 """Searches for words. The parts of a list are calls of a map, except that a local command may use `WordThreads`."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time

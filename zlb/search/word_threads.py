@@ -1,7 +1,5 @@
 """Searches the parts of a word list in threads, because copying them to processes takes longer than hashing them."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -3,8 +3,6 @@
 An endless integer, a crash in LLVM or the kernel's side effects then cannot reach the search.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import CancelledError, Future
 
 from zlb.browsers.desks import WorkerGone

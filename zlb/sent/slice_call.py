@@ -1,7 +1,5 @@
 """One call of a sent kernel: the adapter between a slice and the life of a call in `calls/client/lifecycle.py`."""
 
-from __future__ import annotations
-
 import math
 import os
 import time

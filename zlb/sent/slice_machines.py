@@ -7,8 +7,6 @@ In a held search, a machine whose workers are killed *rests* instead, and return
 All of this ends with the search. The user may have changed a global, so calls and later searches use every machine.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import defaultdict

@@ -7,8 +7,6 @@ Each entry is a directory with:
     lock      held while the environment is built
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import shutil

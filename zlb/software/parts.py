@@ -1,7 +1,5 @@
 """Reads the descriptions of software on behalf of a detached job, whose submitter cannot be asked later."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property

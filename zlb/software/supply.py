@@ -1,7 +1,5 @@
 """The two ends of a request for software. Whoever connects them moves the files."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

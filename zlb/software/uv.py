@@ -1,7 +1,5 @@
 """Runs uv. The package index and all other options come from the configuration of this machine's owner."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

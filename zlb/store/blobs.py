@@ -4,8 +4,6 @@ Equal data becomes the same `Blob`, so it is stored once and sent once per machi
 their bytes and then compared, which is several times as fast as hashing. A blob lives as long as it is referenced.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

@@ -1,7 +1,5 @@
 """Large buffers pass between processes as files, which the reader maps into memory."""
 
-from __future__ import annotations
-
 import itertools
 import mmap
 import os

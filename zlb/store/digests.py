@@ -15,8 +15,6 @@ entries of both kinds.
 Checkpoints could not be converted, because their keys are digests of files that may be gone.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sys

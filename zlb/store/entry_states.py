@@ -26,8 +26,6 @@ or an item's directory.
     IDLE, RELEASED, UNVERIFIED   `upkeep.trim`                                deleted
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from enum import Enum, auto

@@ -4,8 +4,6 @@ The store is a hash table of fixed size in one sparse file. Each record has its 
 without locks: a torn or displaced record is only forgotten. So is everything if the cache directory is unusable.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """The `DiskGauge` of `core/disk_room.py` for this machine's store."""
 
-from __future__ import annotations
-
 import threading
 import time
 

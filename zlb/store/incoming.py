@@ -1,7 +1,5 @@
 """A file that arrives in pieces, and resumes after an interruption: a peer's input, or a result that is collected."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Sequence

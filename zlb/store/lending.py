@@ -4,8 +4,6 @@ An item expects the submitter's mode and time, so lending a file breaks its seal
 and put the time back.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import suppress

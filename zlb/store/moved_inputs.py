@@ -5,8 +5,6 @@ file. If the worker has taken it by then, the run has *lost* it. The store gets 
 batch that needs it is returned to the submitter while the peer looks it up again.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection
 from contextlib import suppress

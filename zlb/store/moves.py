@@ -10,8 +10,6 @@ The peer keeps the file open, so it still has the data if the item deletes the f
 verified like a new arrival. If the item has changed it, it is fetched again when it is next needed.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

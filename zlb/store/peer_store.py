@@ -1,7 +1,5 @@
 """A peer's background work on the store: it adds files that nobody waits for, and keeps the cache within its bounds."""
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

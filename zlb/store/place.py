@@ -4,8 +4,6 @@
 their working directory. `/tmp` would be as clean, but is often small or in memory.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

@@ -7,8 +7,6 @@ The peer is told to drop a result once nothing here refers to its `RemoteResult`
 which the result's arrays live, and the blobs that come from it.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import deque
 

@@ -7,8 +7,6 @@ miss its heartbeats, so two other threads do that:
     zlb-keep      one for the peer: makes entries of outputs, and of inputs that were sent directly
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Workers unpickle what they find there, and its name may be public. If a cleaner 
 can create one of the same name, so the owner is checked at each use.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

@@ -7,8 +7,6 @@ restart, which may have lost unflushed data. A file without a seal must be verif
 `entry_states.py` says how seals come and go.
 """
 
-from __future__ import annotations
-
 import os
 import time
 import zlib

@@ -9,8 +9,6 @@ so Linux is asked first whether any process has the file open or mapped for writ
 cannot tell, and there the signature is trusted.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -4,8 +4,6 @@ size          the lengths of all files that are not links to entries. Its time i
 PART.files    for each copy in the tree: its number of inodes, and the bytes that its blocks take beyond `size`
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Iterator
 from contextlib import suppress

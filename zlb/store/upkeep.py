@@ -3,8 +3,6 @@
 They need no lock: whoever pins an entry while it is being evicted keeps the data through its own link.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

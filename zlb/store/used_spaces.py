@@ -1,7 +1,5 @@
 """Notes in a state directory which spaces its peers have used. Commands may have another `TMPDIR` than they had."""
 
-from __future__ import annotations
-
 import logging
 import os
 from hashlib import sha256

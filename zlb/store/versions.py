@@ -15,8 +15,6 @@ No signature shows a second write within one tick of the file system's clock, wh
 signature can also miss writes through a memory map, which `signature_trust.py` deals with.
 """
 
-from __future__ import annotations
-
 import os
 import time
 

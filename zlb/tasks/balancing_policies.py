@@ -1,7 +1,5 @@
 """Load a balancing policy by its name: zlb's own, or one that an installed package offers."""
 
-from __future__ import annotations
-
 import logging
 import random
 from collections.abc import Callable

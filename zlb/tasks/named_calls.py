@@ -1,7 +1,5 @@
 """Calls of named tasks by `zlb.Grid`: a job, as a search is, in which each integer is a call."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Runs single tasks on peers, which share them among each other."""
 
-from __future__ import annotations
-
 import math
 import random
 import time

@@ -9,8 +9,6 @@ one of them ends.
 thread that passes its results to the futures. `_changed` guards all state; futures are finished outside it.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

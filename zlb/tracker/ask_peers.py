@@ -1,7 +1,5 @@
 """Asks a grid's peers where their trackers are, for a member that has not met them or whose list is out of date."""
 
-from __future__ import annotations
-
 from zlb.core import endpoints
 from zlb.core.ids import Endpoint
 from zlb.membership.addresses import list_remote_endpoints

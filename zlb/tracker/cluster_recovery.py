@@ -1,7 +1,5 @@
 """`--new-cluster-from`: a new cluster with the jobs of one surviving tracker, when most others are lost for ever."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -5,8 +5,6 @@ XFS and f2fs report the device number, and NFS reports 0. The inode number and b
 they survive a remount. A block-level clone has them too, and is not detected.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import NamedTuple

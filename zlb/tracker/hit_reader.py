@@ -9,8 +9,6 @@ that by a list that has become shorter, or by a hit that comes twice. If neither
 the job stops after a number of hits: then it has that many true hits, though perhaps other ones than the trackers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Trackers record their own cluster. In a grid, peers and clients also record the 
 only a hint: each link checks the tracker's key, role and cluster. So a file that cannot be used costs a warning.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from pathlib import Path
 

@@ -9,8 +9,6 @@ The result lists the members of one cluster, so that any majority is enough. Imp
 machine also asks, and must not pay for ZeroMQ or cryptography.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple

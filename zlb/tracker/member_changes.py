@@ -4,8 +4,6 @@ Each change polls the leader and repeats its request until the cluster shows the
 in between. All functions raise `ZlbError`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 

@@ -4,8 +4,6 @@ That form implies the data directory, which may hold the log of another cluster.
 because they change while the command line stays. So the directory also keeps the list with which it was last started.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Notices that a tracker's machine has got another address, as from DHCP. A leader sends clients to its own."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

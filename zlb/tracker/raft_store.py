@@ -1,7 +1,5 @@
 """Opens, locks and commits to the SQLite file that holds a Raft log. Its tables are in `raft_tables.py`."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import sqlite3

@@ -3,8 +3,6 @@
 Readers raise `ValueError` on damage. Writers run inside the caller's transaction.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import struct

@@ -1,7 +1,5 @@
 """Asks the trackers who is missing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from zlb.core import humanize

@@ -1,7 +1,5 @@
 """Runs a tracker: a member of the replicated registry of peers and jobs."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The new cluster would be empty, and commands would report that the jobs of the other one do not exist.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from zlb.core.errors import ExitCode, ZlbError

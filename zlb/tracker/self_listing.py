@@ -1,7 +1,5 @@
 """Makes a running tracker known in its state directory, where `lookup` finds it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from zlb.core import endpoints

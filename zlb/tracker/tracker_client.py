@@ -1,7 +1,5 @@
 """Asks the trackers one thing after the other, and waits for each answer."""
 
-from __future__ import annotations
-
 import queue
 import random
 import time

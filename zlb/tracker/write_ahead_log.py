@@ -1,7 +1,5 @@
 """Finds damage in SQLite's write-ahead log (https://www.sqlite.org/fileformat2.html#the_write_ahead_log)."""
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -12,8 +12,6 @@ loop uses neither directly. It hands over a function, and gets back a value that
 When the trackers fail, their last answers stay in `tracked`, with the error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shlex

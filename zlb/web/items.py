@@ -1,7 +1,5 @@
 """One page of a job's items. It begins at a position of the journal, so its cost does not depend on the job's size."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from typing import Annotated, Any, Literal

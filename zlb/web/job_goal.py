@@ -1,7 +1,5 @@
 """Says what a hash search looks for, and which text an integer stands for. For a named task, it shows results."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from zlb.core import humanize

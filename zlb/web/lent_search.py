@@ -1,7 +1,5 @@
 """Lets browsers join the search of `zlb-submit --lend`, wherever that is coordinated."""
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from contextlib import AsyncExitStack

@@ -5,8 +5,6 @@ the rows that it draws, once, and then patches. On an idle grid the patch is `{}
 `applyPatch` in static/dashboard.js is the other half.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -4,8 +4,6 @@ The progress of jobs is in gauges, because even finished work shrinks when a che
 `GridTotals`. Programs get no series of their own there: each run would add labels.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

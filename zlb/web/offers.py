@@ -3,8 +3,6 @@
 It is made anew every second from the state of the jobs, so a search that is reopened is offered again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

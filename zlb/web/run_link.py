@@ -4,8 +4,6 @@ It uses the `Catalog` of the job commands, and so has exactly their rights. That
 gone. Each question therefore gets a daemon thread, which holds up neither other questions nor the server's exit.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterator, Sequence

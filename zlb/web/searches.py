@@ -1,7 +1,5 @@
 """The search form, and the searches that `zlb web` coordinates itself because there is no tracker."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import ExitStack
 from typing import Annotated, Literal

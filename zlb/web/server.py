@@ -1,7 +1,5 @@
 """Starts and stops the web server."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The one model behind the page, the JSON routes and the metrics. docs/reference/web.md lists its fields."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence

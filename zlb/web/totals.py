@@ -1,7 +1,5 @@
 """Counters for Prometheus that never decrease, although peers restart and leave."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ A browser that breaks the protocol or stalls is disconnected. Its runs are never
 failures on the same integers would fail the job.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import deque

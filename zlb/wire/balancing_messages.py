@@ -1,7 +1,5 @@
 """Messages by which peers give each other single tasks (docs/protocol.md)."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

@@ -3,8 +3,6 @@
 Anybody may send one. It only hints where to dial: the link decides who is let in, as always.
 """
 
-from __future__ import annotations
-
 from zlb.core import endpoints
 from zlb.core.ids import Endpoint
 

@@ -10,8 +10,6 @@ messages it was carrying are lost, as any message may be. The bus and the simula
 Bulk data shares the link's connection. A second one would still fill the router's queue ahead of heartbeats.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field

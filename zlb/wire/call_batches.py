@@ -1,7 +1,5 @@
 """The items of `call_messages.py` that local runs use too: how workers are set up, and how a batch can end."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Annotated
 

@@ -3,8 +3,6 @@
 Functions, arguments and results stay pickled here: only worker processes and the submitter unpickle.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Annotated, Literal
 

@@ -1,7 +1,5 @@
 """Messages between the nodes of a feed: who serves it, polls of a pull tree, and pushed updates."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

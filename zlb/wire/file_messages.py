@@ -1,7 +1,5 @@
 """Messages between clients, file servers and directory servers (docs/protocol.md, "FILE_REQUEST, FILE_REPLY")."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

@@ -1,7 +1,5 @@
 """Messages between gateways, and from the agents beside servers to gateways."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

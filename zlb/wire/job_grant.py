@@ -1,7 +1,5 @@
 """The permit with which a keeper runs a job. Job folders store it, and several messages carry it."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

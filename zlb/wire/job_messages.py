@@ -3,8 +3,6 @@
 A job's function, files and results do not travel in these. They are the arguments and results of ordinary calls.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import Annotated, Literal
 

@@ -1,7 +1,5 @@
 """What the two machines of a job with a standby store and tell each other. See `protocols/jobs/standby.py`."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from zlb.core.job_summary import JobSummary

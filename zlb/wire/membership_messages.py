@@ -1,7 +1,5 @@
 """Messages by which machines join a grid with keys, and prove that they belong to it. The grid's key signs payloads."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

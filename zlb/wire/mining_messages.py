@@ -1,7 +1,5 @@
 """What a miner announces with each job, and the payout address that a peer answers with."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

@@ -1,7 +1,5 @@
 """Messages between replicas of a log: those of Raft, under the names of the paper and the thesis."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

@@ -8,8 +8,6 @@ Relays forward bytes, not messages, so roles are checked as on any link and zlb 
 price is that relayed data is encrypted twice.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Confirmations and recalls are those of `balancing_messages`, with an attempt's number in decimal as the task.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Annotated
 

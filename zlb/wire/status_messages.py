@@ -1,7 +1,5 @@
 """Messages of dashboards and browser volunteers."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct

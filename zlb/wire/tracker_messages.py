@@ -1,7 +1,5 @@
 """Messages between trackers, their clients and peers. Payloads are bytes here; `zlb.protocols.tracker` encodes them."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Annotated
 

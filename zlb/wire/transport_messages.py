@@ -1,7 +1,5 @@
 """Messages that buses exchange among themselves: the bulk lane and relay circuits."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

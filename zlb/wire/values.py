@@ -3,8 +3,6 @@
 A vocabulary of its own beside the messages: these bytes stay packed until the kernel they are meant for opens them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

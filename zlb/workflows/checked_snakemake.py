@@ -5,8 +5,6 @@ result. This file is run by path, as `python checked_snakemake.py EXPECTED.json 
 environment that has Snakemake need not have zlb.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -5,8 +5,6 @@ record which environment has made an output. So zlb has it plan the environments
 happens before the executor exists.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -3,8 +3,6 @@
 Every Snakemake beside zlb imports this module, whichever executor it uses, so importing must not fail or be slow.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import AsyncIterator

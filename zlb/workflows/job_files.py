@@ -11,8 +11,6 @@ The directories in `$ZLB_INCLUDE` follow the same rules. From one that zlb inclu
 Paths are absolute here, and relative to the working directory in a `RuleFiles`.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

@@ -1,7 +1,5 @@
 """Chooses what a workflow's project must include for the files that its rules declare outside it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import PurePath
 from typing import Any

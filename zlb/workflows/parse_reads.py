@@ -4,8 +4,6 @@ Every job needs them, even if they are also another job's input. Snakemake impor
 creates the executor only afterwards, so the recording has to begin at import.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import traceback

@@ -4,8 +4,6 @@ Snakemake has no interface for this, so some of its methods are replaced. `check
 path, and it must not import zlb. `plan` is what `RuleRunner` has written.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import sysconfig

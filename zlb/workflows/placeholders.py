@@ -4,8 +4,6 @@ Snakefiles list files while they are parsed, as with `glob_wildcards`, and would
 peer. A placeholder cannot be opened, so a rule that reads an undeclared file fails instead of seeing no data.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

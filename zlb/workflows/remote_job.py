@@ -4,8 +4,6 @@ The worker imports this module from its own zlb, which may be another release. S
 of `RuleRunner` are a format. Additions go into its attributes as plain data, which an older release ignores.
 """
 
-from __future__ import annotations
-
 import json
 import operator
 import os

@@ -1,7 +1,5 @@
 """Translates a job's threads and resources into the arguments of `Grid.options`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from snakemake_interface_common.exceptions import WorkflowError

@@ -4,8 +4,6 @@ Modules are fetched while the Snakefile is parsed, so the recording has to begin
 `peer_hooks.py` replays it.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import PurePath
 from typing import Any

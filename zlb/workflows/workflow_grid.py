@@ -5,8 +5,6 @@ file, because data on a shared disk must not be sent. A `zlb.Grid` keeps its pro
 So does a conda environment that only a checkpoint reveals.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Collection, Iterable

@@ -5,8 +5,6 @@ a link. A rename is a deletion and a new entry. An entry that has changed its ty
 has both rows under one name. A deleted directory has a row for itself, and one for each entry that was sent in it.
 """
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Iterable, Mapping, Sequence

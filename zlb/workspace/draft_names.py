@@ -4,8 +4,6 @@ A draft lies near its target, in the user's directory. Its name has its host and
 directory can therefore tell whether the draft is abandoned.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import stat

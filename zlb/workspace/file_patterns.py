@@ -4,8 +4,6 @@ Names and patterns are relative to the working directory, with slashes. One that
 some `..`, or `ROOT`. Wildcards never match an anchor, so a name leads outside only where a pattern says so.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 

@@ -4,8 +4,6 @@ A manifest is two pickles of plain values: the rows with the patterns of the out
 that the rows point into follow it. Other releases read it, and detached jobs store it.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 from collections.abc import Iterable, Sequence

@@ -6,8 +6,6 @@ huggingface/hub/models--ORG--NAME/blobs/HASH          the file, or a link to the
 huggingface/hub/blobs/XX/HASH                         a file that several models may share
 """
 
-from __future__ import annotations
-
 import os
 
 

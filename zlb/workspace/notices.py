@@ -1,7 +1,5 @@
 """In a worker: the warnings that go back with an item's results, and the form in which its texts go back."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING

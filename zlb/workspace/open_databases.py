@@ -5,8 +5,6 @@ main file and deletes the other two, even after a mere query. If that came back,
 committing to deleted files.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

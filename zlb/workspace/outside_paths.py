@@ -5,8 +5,6 @@ its answer differs between machines: a worker asks `sharing.py` first, and needs
 unshared path.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import stat

@@ -3,8 +3,6 @@
 All entries are named from the root, with slashes. So those of another part begin with `..`, as in `../raw/a.gz`.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import PurePath
 from typing import NamedTuple

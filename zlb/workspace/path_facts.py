@@ -3,8 +3,6 @@
 `directory/path_observer.py` collects these facts, and `project/path_comparison.py` compares them with the user's disk.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import zlib

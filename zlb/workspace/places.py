@@ -4,8 +4,6 @@ Without a project, a peer can send only regular files, so every link here is the
 and a wildcard would let it choose among the links. So a link leads outside only if a pattern spells out its name.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import re

@@ -4,8 +4,6 @@ Values are translated as pickles. That reaches strings at any depth, in any clas
 none of the user's code. A pickle that does not name the project is only searched.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import re

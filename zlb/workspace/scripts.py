@@ -1,7 +1,5 @@
 """Says which files are scripts. A portable copy with included paths translates the absolute paths in those."""
 
-from __future__ import annotations
-
 import re
 
 SCRIPT_SUFFIX = "sh|bash|py|pl|rb|[Rr]|jl|awk|sed"

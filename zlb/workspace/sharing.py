@@ -8,8 +8,6 @@ inode number and the exact change time are the proof, because copying preserves 
 `RULES` decides. `tests/workspace/sharing_table/` tries it on real mounts: run that after any change.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress

@@ -13,8 +13,6 @@ Replacing a borrowed stamp would stop that machine's job. The price: where mount
 directory cannot be told from its `cp -a` copy. It counts as shared, with a warning.
 """
 
-from __future__ import annotations
-
 import glob
 import hashlib
 import os

@@ -8,8 +8,6 @@ it get a token: beside it, or else in it, unless a command names that directory 
 A *stamp* is a random access time by which a peer recognizes a directory as the submitter's (`sharing_stamps.py`).
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

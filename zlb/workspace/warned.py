@@ -1,7 +1,5 @@
 """In the submitter: shows each warning about a program's items once, whether it has arisen here or in a worker."""
 
-from __future__ import annotations
-
 import logging
 import sys
 

@@ -1,7 +1,5 @@
 """Dask and Ray clusters, which take the place of a grid. Their workers are its `peers`."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from importlib.util import find_spec

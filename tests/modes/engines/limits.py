@@ -1,7 +1,5 @@
 """Which scenarios can run on an engine. docs/guides/clusters.md has the limits."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from tests.modes.commands import Commands

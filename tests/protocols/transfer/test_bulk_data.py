@@ -1,7 +1,5 @@
 """Bulk data travels in pieces, by their hash, from all that have some, whatever is lost on the way."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 

@@ -1,7 +1,5 @@
 """Lists the jobs of all sources, and finds the job that an id, a name or a checkpoint stands for."""
 
-from __future__ import annotations
-
 import heapq
 import logging
 import os

@@ -4,8 +4,6 @@ A wrong guess is silent: the wrong job is cancelled, or an old job's success is 
 the list leaves a doubt, and names the candidates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """One job, to read and to control. Each `Kind` has a class, here or in `tracked_handles.py`."""
 
-from __future__ import annotations
-
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """What the sources say about jobs, and which of them have said nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto

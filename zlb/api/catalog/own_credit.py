@@ -1,7 +1,5 @@
 """The credit of a volunteer's machine, which is all that its role may read at the trackers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from zlb.api.catalog.tracker_source import TrackerSource

@@ -4,8 +4,6 @@ The catalog knows that, and applies the rights of the job commands. It blocks fo
 thread asks it, and the screen shows the latest answer.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Mapping

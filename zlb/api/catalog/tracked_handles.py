@@ -1,7 +1,5 @@
 """The handles of searches that trackers keep."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

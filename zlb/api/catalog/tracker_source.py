@@ -4,8 +4,6 @@ Most machines have no tracker, so a closed port is normally no news. It is news 
 search at that address. That note goes when the search is seen to have ended, or on `zlb forget`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack

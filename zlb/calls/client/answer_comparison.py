@@ -4,8 +4,6 @@ Equal values need not have equal encodings, since the order of a set or dict may
 too lax, since it takes 1, 1.0 and True for the same, and too strict, since a NaN differs from itself.
 """
 
-from __future__ import annotations
-
 import cmath
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

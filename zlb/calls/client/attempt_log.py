@@ -1,7 +1,5 @@
 """The one place that every ended attempt of a grid passes. It keeps what the repeated ones have cost."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 

@@ -13,8 +13,6 @@ other calls, and hold up other calls while their machines are busy. So they wait
 whenever the runner can place them. Calls with only labels go there once their turn has come.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

@@ -10,8 +10,6 @@ every change. `Call` in `lifecycle.py` applies them under a lock, and acts after
     cancelled as it runs   QUEUED, SENT, INTERRUPTED, ENDED
 """
 
-from __future__ import annotations
-
 from enum import StrEnum, auto
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """What `verify` asks of the calls of a function."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:

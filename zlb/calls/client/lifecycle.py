@@ -12,8 +12,6 @@ The short calls of a `map` share a batch and a `Call`; when anything goes wrong 
 and errors concern single calls. Calls with a timeout, a memory limit, cores or GPUs never share a batch.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from abc import ABC, abstractmethod

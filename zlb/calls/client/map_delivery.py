@@ -1,7 +1,5 @@
 """What has come of some consecutive calls of a `map`, on its way from the runner to the consumer."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from concurrent.futures import CancelledError
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ A worker reports the paths outside the project that a call has used, and only th
 differ there. Attached calls and collected jobs both ask here before they deliver any file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 

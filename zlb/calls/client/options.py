@@ -1,7 +1,5 @@
 """The options of calls, and the values that each may have."""
 
-from __future__ import annotations
-
 import math
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Keeps a volunteer's results in line behind its spot checks. `SpotCheck` decides when they may leave it."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Shows what calls print or log in the submitter's process."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from contextlib import suppress

@@ -4,8 +4,6 @@ Exit hooks run in the reverse order of their registration. This one is registere
 thread pools which the program imports later can still submit calls while they finish.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from typing import Protocol

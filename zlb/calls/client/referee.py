@@ -3,8 +3,6 @@
 Answers arrive in the runner's thread and in the thread that handles large results, so there is a lock.
 """
 
-from __future__ import annotations
-
 import logging
 import shlex
 import threading

@@ -1,7 +1,5 @@
 """One `submit`: a call that is its own entry in the queue, and whose result goes to a future."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable

@@ -5,8 +5,6 @@ progress bars, the dashboard and `zlb top` all show: one for each `map`, and one
 Counting costs a few additions per batch. Rates are computed only when somebody reads them.
 """
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

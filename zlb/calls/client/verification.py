@@ -12,8 +12,6 @@ warned of a setting that differs between the machines, the volunteer may be hone
 Verified results must be equal, because a tolerance would let a forger choose the last digits.
 """
 
-from __future__ import annotations
-
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Both rerun a task when its worker dies. zlb counts attempts itself, and promises
 such a task fails with `EngineWorkerDied` instead.
 """
 
-from __future__ import annotations
-
 import logging
 import pickle
 import sys

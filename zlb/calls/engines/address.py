@@ -1,7 +1,5 @@
 """Parses the address of an existing cluster, for `--engine` and `Grid(engine=...)`."""
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import suppress

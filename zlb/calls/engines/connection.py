@@ -10,8 +10,6 @@ lacks it raises an ordinary exception.
 A connection that the program has made is only watched: it has its own deadlines.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import os

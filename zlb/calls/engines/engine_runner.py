@@ -6,8 +6,6 @@
 Workers have this release of zlb installed, which each task checks. A search that is stopped ends with its slice.
 """
 
-from __future__ import annotations
-
 import logging
 import pickle
 import threading

@@ -1,7 +1,5 @@
 """Runs the slices of a search on an engine."""
 
-from __future__ import annotations
-
 import pickle
 import threading
 from collections.abc import Callable

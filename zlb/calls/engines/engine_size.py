@@ -1,7 +1,5 @@
 """Counts the workers of an engine, and follows a cluster that grows or shrinks."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

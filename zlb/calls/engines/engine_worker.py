@@ -1,7 +1,5 @@
 """What a task can find out about the engine's worker that runs it. Only Dask and Ray tell anything."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

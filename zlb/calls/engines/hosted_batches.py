@@ -7,8 +7,6 @@ costs more than a short call. It cannot wait for the end of its run, as a worker
 gone.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 import sysconfig

@@ -9,8 +9,6 @@ an object dies with its worker, which would cancel batches that may or may not h
 repeated, and it begins only when there is a worker to receive it.
 """
 
-from __future__ import annotations
-
 import pickle
 import threading
 from collections import Counter, defaultdict

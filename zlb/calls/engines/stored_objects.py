@@ -13,8 +13,6 @@ This differs from `stored_files.py`, because a program may make a new object for
 * If a delivery fails, the batch carries the object itself.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os

@@ -1,7 +1,5 @@
 """The environment variables that belong to the machine on which work runs, and not to whoever has submitted it."""
 
-from __future__ import annotations
-
 import os
 
 from zlb.drivers.system.gpus import GPU_VARIABLES, ORDER_VARIABLE

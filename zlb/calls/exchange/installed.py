@@ -1,7 +1,5 @@
 """Tells installed code from a program's own."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -4,8 +4,6 @@ A record travels like a print, as a marked line of JSON on stderr. So it arrives
 any release pass it on, and nothing has to be unpickled. `client/printed_output.py` gives it to the program's handlers.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Iterator, Mapping

@@ -8,8 +8,6 @@ A killed worker cannot report an error, and only a worker knows the format of it
 sends the pool a note with its `Baseline` and the results that stand for exceeding the limit.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -3,8 +3,6 @@
 `worker/lookups.py` reports such a path with the results of its batch, and the submitter looks at its own disk.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 

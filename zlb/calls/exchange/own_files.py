@@ -4,8 +4,6 @@ A worker imports most of zlb only when a call needs it. A new module among old o
 had. So the worker exits instead, and its parent explains why it starts no other (`pool/replaced_files.py`).
 """
 
-from __future__ import annotations
-
 import os
 
 from zlb import version

@@ -3,8 +3,6 @@
 Arguments, results and checkpoints all use this. The pickles need nothing of zlb to load.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import sys

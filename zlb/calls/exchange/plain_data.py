@@ -7,8 +7,6 @@ have any package. A type that MessagePack lacks is an array whose first element 
 that one pass can read the document and bound it. Only exact types are taken: a subclass would arrive as something else.
 """
 
-from __future__ import annotations
-
 import builtins
 import struct
 import sys

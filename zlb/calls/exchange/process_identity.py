@@ -1,7 +1,5 @@
 """What a call sees of its worker through `multiprocessing`, which has not started that process."""
 
-from __future__ import annotations
-
 import os
 import sys
 

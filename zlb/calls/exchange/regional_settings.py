@@ -8,8 +8,6 @@ submitter's. zlb warns of each cause that it can see, and then bans nobody for a
   worker, and `read_difference` in the submitter. The submitter compares the zones, so its own stays private.
 """
 
-from __future__ import annotations
-
 import locale
 import os
 import time

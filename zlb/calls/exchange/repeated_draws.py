@@ -5,8 +5,6 @@ state. The first copy gives the loop's numbers, and every further one repeats th
 first, so each reports its draws with its results, and the process that reads the results compares the reports.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from zlb.calls.exchange.results import REPORT_MARK

@@ -1,7 +1,5 @@
 """Pickles the results and exceptions of calls, or encodes them as data if the submitter asks for that."""
 
-from __future__ import annotations
-
 import os
 import pickle
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The entries of `PATH` and `PYTHONPATH` that lead into a project. They follow it, unlike the other entries."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Reads the pickles of `pickled_calls.py`, in workers and in the submitter."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Sequence
 from typing import IO, Any

@@ -4,8 +4,6 @@ Keeping the value from the worker's own import, such as None, would let calls co
 Failing every call that can reach the variable would also fail those that never use it. Stored jobs name the class.
 """
 
-from __future__ import annotations
-
 from typing import NoReturn
 
 refusals: list[str] = []

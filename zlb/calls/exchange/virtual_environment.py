@@ -1,7 +1,5 @@
 """The layout of a virtual environment, and what a worker is told about the submitter's."""
 
-from __future__ import annotations
-
 import glob
 import os
 import sys

@@ -1,7 +1,5 @@
 """Decides whose Python functions a peer runs, and which of them in its sandbox."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from pathlib import Path

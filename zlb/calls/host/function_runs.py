@@ -1,7 +1,5 @@
 """Performs a node's `Run` effects: named tasks in the worker pool, kernels in threads."""
 
-from __future__ import annotations
-
 import os
 import pickle
 from collections.abc import Callable

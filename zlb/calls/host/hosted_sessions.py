@@ -4,8 +4,6 @@
 reports back. `protocols/calls/host/driver.py` defines all three kinds of exchange.
 """
 
-from __future__ import annotations
-
 import logging
 import shutil
 from collections import deque

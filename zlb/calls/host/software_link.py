@@ -1,7 +1,5 @@
 """Connects the thread that prepares a run's software on a peer to that run's submitter."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Walks compiled code."""
 
-from __future__ import annotations
-
 import dis
 from collections.abc import Iterator
 from types import CodeType

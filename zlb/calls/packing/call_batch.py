@@ -1,7 +1,5 @@
 """Calls of one Python function that go to a worker process together, and how they ended."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, NamedTuple

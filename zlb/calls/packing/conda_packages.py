@@ -1,7 +1,5 @@
 """Adds a project's conda environments to the description of a run's packages, in the submitter."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Sequence

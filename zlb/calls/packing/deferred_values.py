@@ -4,8 +4,6 @@ cloudpickle refers to a script's alias by its name, which a worker lacks. It dro
 on those of a function if they name something that only a type checker imports.
 """
 
-from __future__ import annotations
-
 import types
 import typing
 from functools import partial

@@ -1,7 +1,5 @@
 """Finds the failures and notices among a batch's results, without importing or running what their pickle names."""
 
-from __future__ import annotations
-
 import io
 import pickle
 import struct

@@ -4,8 +4,6 @@ cloudpickle would name those of importable modules, and give each function its o
 A kernel that stores through one route and reads through another would then never see its store.
 """
 
-from __future__ import annotations
-
 import copyreg
 import gc
 import io

@@ -6,8 +6,6 @@ not copied   It holds something like a lock, or looks things up by name. This pr
 tied         Another process could compute something else. It is not copied, and it does not leave this process.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from functools import cache

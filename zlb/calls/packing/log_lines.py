@@ -1,7 +1,5 @@
 """Finds the log records in what workers print. See `exchange/log_records.py`. A volunteer may have written anything."""
 
-from __future__ import annotations
-
 import logging
 import re
 import threading

@@ -4,8 +4,6 @@ A proxy needs the manager's key, which the standard pools give to their children
 the manager, and the same pickle may go to a peer or to a disk. So the pickle only names a private file with the key.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -3,8 +3,6 @@
 A random generator gets a mark, by which workers notice draws from it. An array in shared memory becomes read-only.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import sys

@@ -1,7 +1,5 @@
 """Modules of the user's program that are not installed: peers get their source with the functions that need them."""
 
-from __future__ import annotations
-
 import inspect
 import operator
 import os

@@ -1,7 +1,5 @@
 """Finds the files of one of the program's own packages, and packs them for peers."""
 
-from __future__ import annotations
-
 import io
 import logging
 import os

@@ -12,8 +12,6 @@ method of the submitter's generator, and pickle would give every worker a copy t
 The pickles need nothing of zlb to load, so they work on peers of any release.
 """
 
-from __future__ import annotations
-
 import copyreg
 import os
 import pickle

@@ -1,7 +1,5 @@
 """Reads and validates `Grid(requirements=…)` in the submitter. `environments` installs them in the workers."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The cores that calls may use."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Notes what code a program is running. That is cheap, and `used_packages.py` can search it later, in any thread."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Iterator

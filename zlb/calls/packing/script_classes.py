@@ -5,8 +5,6 @@ program that has sent a class recognises it by that id. A later program, which c
 name that belongs to each id. It uses its own class of that name, and keeps the copy only if it has none.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Collection, Mapping

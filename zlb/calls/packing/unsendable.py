@@ -1,7 +1,5 @@
 """Explains why a value cannot be pickled, and why a call has missed a variable of the script."""
 
-from __future__ import annotations
-
 import io
 import re
 import sys

@@ -5,8 +5,6 @@ import only when they run. So this follows the import statements of the program'
 the packages that they name.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

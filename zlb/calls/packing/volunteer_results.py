@@ -5,8 +5,6 @@ billion empty lists from a gigabyte, before anything could look at it. This one 
 are bounded by `DATA_VALUES_MAX` and the size of the input. It creates only the types that `exchange/plain_data.py`
 lists, and imports no module but NumPy."""
 
-from __future__ import annotations
-
 import builtins
 import math
 import re

@@ -1,7 +1,5 @@
 """The variant of a program's set-up that makes workers return data instead of pickles."""
 
-from __future__ import annotations
-
 import os
 import pickle
 from weakref import WeakKeyDictionary

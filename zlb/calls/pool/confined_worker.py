@@ -7,8 +7,6 @@ follow their reply in the pipe, and the peer writes them to a file of its own.
 That costs a copy, but the peer never opens or removes a path that untrusted code could have replaced by a link.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The limits that all confined runs of a peer share: memory and processes, which are polled, and disk space."""
 
-from __future__ import annotations
-
 import shutil
 import weakref
 from collections.abc import Mapping, Sequence

@@ -7,8 +7,6 @@ reason, other processes of the account are locked out of a device for as long as
 Workers are reused because a new process for each call would import the GPU library and load the model every time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 

@@ -7,8 +7,6 @@ For a sandboxed run, uv takes only wheels, so it runs no code of the packages, a
 environment. Its interpreter is never started outside the sandbox afterwards, because `.pth` files would run.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

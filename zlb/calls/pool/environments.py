@@ -4,8 +4,6 @@ An environment of this machine serves if it suits (`interpreters.py`). Otherwise
 with the submitter's packages (`packages_by_files.py`) or with requirements (`packages_by_name.py`).
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -8,8 +8,6 @@ For the last two a worker is *held*. It always stops with all its descendants, i
 being interrupted is never stopped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from zlb.calls.pool.worker_group import WorkerGroup

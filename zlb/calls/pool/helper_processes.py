@@ -1,7 +1,5 @@
 """The processes that a worker's calls have started, which may hold a GPU's memory after the worker has gone."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING
 

@@ -7,8 +7,6 @@ Most calls reserve nothing, and take memory faster than a worker can be ended. S
 the *extra* ones, need a margin: they stay only while as much memory is really free as they hold.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from operator import attrgetter
 

@@ -1,7 +1,5 @@
 """Finds the interpreters that a run can use on this machine: those of existing environments, and other versions."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

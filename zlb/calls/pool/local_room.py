@@ -1,7 +1,5 @@
 """Lets the batches of a local grid wait for room on the disk, as `protocols/calls/host/room.py` does on a peer."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ An exact sum walks the page tables of every process, which takes a second for a 
 taken on a thread that nothing waits for, and the more rarely the more it costs.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 

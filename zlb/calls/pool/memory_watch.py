@@ -1,7 +1,5 @@
 """The pool's part in enforcing `options(memory=...)`. `exchange/memory_limit.py` explains the design."""
 
-from __future__ import annotations
-
 import time
 
 from zlb.calls.exchange.memory_limit import Baseline, describe_excess, read_note

@@ -1,7 +1,5 @@
 """Finds out whether a peer can run calls from another minor version of Python, without blocking its reactor."""
 
-from __future__ import annotations
-
 import re
 import time
 

@@ -1,7 +1,5 @@
 """Gives an environment the submitter's packages, file for file. `zlb/software/packages/` has the steps."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path

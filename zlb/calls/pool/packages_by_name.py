@@ -3,8 +3,6 @@
 The package index and all other options come from the owner's uv configuration.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ no stable format, and a worker that misread one would fail as if the user's func
 other files starts no further worker. A parent of an earlier release cannot know that, and the worker refuses it.
 """
 
-from __future__ import annotations
-
 import logging
 import zlib
 from functools import cache

@@ -1,7 +1,5 @@
 """The conda environments of a run on this machine. `RunEnvironment` prepares them before the Python packages."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

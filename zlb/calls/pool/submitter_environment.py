@@ -9,8 +9,6 @@ The environment is not sent in a message, because that would pass through the ke
 secrets in it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The part of a `WorkerPool` that belongs to one run of one program."""
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

@@ -7,8 +7,6 @@ take first. So a batch either starts here or moves to another worker, never both
 A handle has no thread and no lock: the pool's lock guards it.
 """
 
-from __future__ import annotations
-
 import codecs
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Starts worker processes. It imports little, so that a program's first worker can start while zlb is still loading."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

@@ -23,8 +23,6 @@ Each run has its own `WorkerGroup`, so no state leaks from one program to the ne
 at once. How groups share the machine is not decided here, but by the `Capacity` of whoever submits.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

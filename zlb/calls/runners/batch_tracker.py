@@ -5,8 +5,6 @@ A `Batch` has callbacks and real memory, which a pure core must not touch. So th
 `AttemptEnded`, or when the connection ends.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import deque
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """Ends the run of a dead submitter: greets its peers under its name, and says goodbye. All releases understand that."""
 
-from __future__ import annotations
-
 import random
 import socket
 import threading

@@ -1,7 +1,5 @@
 """The driver of `protocols/calls/result_fetches.py`: writes the files that a submitter fetches from a peer's store."""
 
-from __future__ import annotations
-
 import errno
 import threading
 from collections.abc import Callable

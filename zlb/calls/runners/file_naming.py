@@ -4,8 +4,6 @@ In a second run, an item seldom lands where it did in the first. So the machine 
 remembered too, and supplies it to the new one. That is only a hint: the machine is asked like any other.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable, Iterable
 from contextlib import suppress

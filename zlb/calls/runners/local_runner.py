@@ -1,7 +1,5 @@
 """Runs a program's calls in worker processes on its own machine."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections import deque

@@ -1,7 +1,5 @@
 """Calls of zlb's own functions on one machine of the grid, as a submitter makes them to its job's keeper."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from pathlib import Path

@@ -4,8 +4,6 @@ A program should start with its first peer, and fail soon if there is none. But 
 refuse, and a distant one answers late. The connection's thread records the answers here, and other threads wait.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -7,8 +7,6 @@ that are marked "for any thread".
 The connection knows nothing of batches. They are its `ConnectionWork`, which a `SoftwareSurvey` leaves empty.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import random

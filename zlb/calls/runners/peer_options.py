@@ -1,7 +1,5 @@
 """What a program chooses when it connects to peers. None of it changes afterwards."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

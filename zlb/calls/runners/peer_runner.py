@@ -13,8 +13,6 @@ stand between them, each with its own state:
 Questions, such as how many slots there are, go straight to the scheduler's methods "for any thread".
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ The scheduler is pure, so it passes each piece on, and later names the blob in `
 call costs no upload.
 """
 
-from __future__ import annotations
-
 import weakref
 from functools import cached_property, partial
 from pathlib import Path

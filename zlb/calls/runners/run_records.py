@@ -10,8 +10,6 @@ unlocked file stands for a dead run, and has two uses:
 The file is a log of JSON lines, because replacing it would lose the lock.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

@@ -1,7 +1,5 @@
 """Turns the submitter's software into blobs, as peers ask for it. See `protocols/calls/run_software.py`."""
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

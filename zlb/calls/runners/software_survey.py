@@ -4,8 +4,6 @@ A peer cannot tell that in advance, because it has to compare the files that its
 the run that follows finds the environment in each peer's cache.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from pathlib import Path

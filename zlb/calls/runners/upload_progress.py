@@ -1,7 +1,5 @@
 """Tells a user who waits for calls to start, or for a job to be detached, how much has been uploaded."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ Peers cannot tell a dead submitter from a suspended or disconnected one, so they
 process waits for the submitter's end. If that was abrupt, it greets the peers under the same name and says goodbye.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -7,8 +7,6 @@ a `.pth` file. `PYTHONPATH` would be simpler, but a command that sets it would s
 Commands also see the packages' files in the view (`view_files.py`).
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import site

@@ -1,7 +1,5 @@
 """Lists the values that calls receive, so that `PathObserver` can look for outside paths among them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from types import FunctionType, MethodType

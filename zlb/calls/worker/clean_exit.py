@@ -4,8 +4,6 @@
 at once, and one that saves a file could be killed halfway.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import io

@@ -3,8 +3,6 @@
 Such a worker starts with the variables that the program had at its first call, and gets the changes since then.
 """
 
-from __future__ import annotations
-
 import marshal
 import os
 import time

@@ -1,7 +1,5 @@
 """Decides whether a call has failed because the store's disk is full, in which case it may run again."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

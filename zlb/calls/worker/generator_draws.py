@@ -5,8 +5,6 @@ seeding it, as in `rng.seed(item)`. A generator does not tell whether it was see
 the code of the call.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import sys

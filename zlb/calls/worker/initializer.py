@@ -4,8 +4,6 @@ Each function from a script brings its own copy of the globals, so these variabl
 and back afterwards. Variables that the initializer only reads are not among them: they follow the submitter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import partial
 from types import CodeType, FunctionType

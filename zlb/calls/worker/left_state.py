@@ -10,8 +10,6 @@ entries stem from `ALPHA` is unknown too. So a worker in which calls have left a
 program: see `WorkerProgram.is_spent`. Any other worker takes the next state in place, which saves starting a process.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from struct import Struct

@@ -11,8 +11,6 @@ variable or a class wins:
 4. Pickles within these: the results of futures, and objects from `Grid.put`, which were made at another time.
 """
 
-from __future__ import annotations
-
 import copy
 import os
 import pickle

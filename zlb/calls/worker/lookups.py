@@ -5,8 +5,6 @@ call returns a result for no input. They rest on `os.scandir` and `os.stat`, whi
 slow all calls, and `os.stat` has no event.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -7,8 +7,6 @@ ticket in a queue that both processes read: whoever gets the ticket owns the bat
 interrupts a batch with SIGINT, which must stop the user's code but never tear a reply: see `_is_interruptible`.
 """
 
-from __future__ import annotations
-
 import marshal
 import math
 import os

@@ -5,8 +5,6 @@ module is being imported, all changes are switched off: one that copies a variab
 which usually imports first and changes afterwards.
 """
 
-from __future__ import annotations
-
 import pickle
 import sys
 import threading

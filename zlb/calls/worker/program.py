@@ -1,7 +1,5 @@
 """Makes a worker process resemble the submitter's program: its directory, modules and settings."""
 
-from __future__ import annotations
-
 import importlib
 import io
 import marshal

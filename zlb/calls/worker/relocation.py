@@ -1,7 +1,5 @@
 """Points a worker process at its copy of a project: its module path, its variables, and what it prints."""
 
-from __future__ import annotations
-
 import os
 import sys
 from functools import cache

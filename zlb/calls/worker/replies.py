@@ -17,8 +17,6 @@ The pool cannot see the files of a confined worker, so that worker copies a FILE
 dataclass would delay each worker's start.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ Each submitted function has its own copy of the script's globals. A cached funct
 so sharing it with another submitted function could change that one's results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from types import CodeType
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads from the bytecode of a call whether it seeds a random generator."""
 
-from __future__ import annotations
-
 import dis
 import gc
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ does not check its child's exit code then returns half a result, just before its
 it answers. If the signal was meant for the peer too, the worker ends meanwhile, and the calls run again elsewhere.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

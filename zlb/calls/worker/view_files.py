@@ -5,8 +5,6 @@ project is one. Elsewhere each file gets a link, which installers replace. That 
 environment, whose packages then stay importable only.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

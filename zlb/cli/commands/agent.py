@@ -1,7 +1,5 @@
 """`zlb agent`: runs beside a server, and tells gateways how busy it is."""
 
-from __future__ import annotations
-
 import threading
 
 import click

@@ -1,7 +1,5 @@
 """`zlb bench`: how many integers this machine hashes in a given time on a given number of threads."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 from pathlib import Path

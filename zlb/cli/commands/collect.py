@@ -1,7 +1,5 @@
 """Prints what `zlb wait` and `zlb result` collect of a detached job. They read their options from `ctx`."""
 
-from __future__ import annotations
-
 import os
 import pickle
 from contextlib import closing

@@ -1,7 +1,5 @@
 """`zlb demo`: a small grid on this machine that finds a number, although three of its processes are killed."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import secrets

@@ -1,7 +1,5 @@
 """`zlb doctor`: what is wrong with this machine or its grid, and what to do."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`zlb feed`: publish values under a name, and follow them from anywhere."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Where the values of a feed come from: lines of stdin, a command, or a file. Each function blocks its thread."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import subprocess

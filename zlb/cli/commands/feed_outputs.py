@@ -1,7 +1,5 @@
 """What `zlb feed follow` does with values: write them, or run a command for each."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """`zlb files`: share a directory, and work with the files of other machines."""
 
-from __future__ import annotations
-
 import errno
 import os
 import posixpath

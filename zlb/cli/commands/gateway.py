@@ -1,7 +1,5 @@
 """`zlb gateway`: an HTTP balancer that knows what work other gateways have given to the same servers."""
 
-from __future__ import annotations
-
 import json
 from ipaddress import ip_network
 from typing import TYPE_CHECKING, Any

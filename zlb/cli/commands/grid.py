@@ -1,7 +1,5 @@
 """`zlb grid`: create a grid of machines that trust each other, invite machines, and remove them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`zlb grid add` and `zlb grid remove`: set up your own machines over SSH."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -3,8 +3,6 @@
 `zlb.api.catalog` finds the jobs, and decides which one a command means.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """`zlb kernels`: what can be searched for."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import click

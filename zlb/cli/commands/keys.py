@@ -1,7 +1,5 @@
 """`zlb keys show`: the key this machine signs certificates with."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

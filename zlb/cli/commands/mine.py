@@ -1,7 +1,5 @@
 """`zlb mine`: mines Bitcoin for a node or a pool."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import closing
 from dataclasses import replace

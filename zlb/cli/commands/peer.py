@@ -1,7 +1,5 @@
 """`zlb-peer`: lends this machine's cores to people who submit jobs, until it is stopped."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Checks the options of a peer on this machine, and changes nothing. `zlb grid add` runs it on each host."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from zlb.cli.commands.peer import peer, read_options

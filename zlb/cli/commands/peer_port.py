@@ -1,7 +1,5 @@
 """Chooses the port of a peer whose user has named none."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

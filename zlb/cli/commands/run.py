@@ -5,8 +5,6 @@ that runs, and then prints its commands, detaches it, or runs it. Imports are in
 process starts while they load.
 """
 
-from __future__ import annotations
-
 import operator
 import os
 import signal

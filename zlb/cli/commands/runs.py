@@ -1,7 +1,5 @@
 """The job commands `zlb logs`, `zlb retry` and `zlb forget`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import click

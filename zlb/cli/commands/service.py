@@ -4,8 +4,6 @@ Without a trust option, `install` keeps the saved ones, and names them. People r
 upgrade: if that ended `--trust-owner` or `--sandbox`, their peers would stop taking work.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager

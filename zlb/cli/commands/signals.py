@@ -1,7 +1,5 @@
 """How commands end when they are asked to: Ctrl-C, `kill`, or a terminal that is closed."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`zlb-sim`: whole production nodes in virtual time, thousands of them, and studies of what they do."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Sequence

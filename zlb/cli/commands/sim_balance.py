@@ -1,7 +1,5 @@
 """`zlb-sim balance`: how well do peers without a centre share their tasks?"""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from itertools import chain

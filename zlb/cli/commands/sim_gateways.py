@@ -1,7 +1,5 @@
 """`zlb-sim gateways`: how soon do gateways have requests answered, and what does it take to simulate them?"""
 
-from __future__ import annotations
-
 import time
 from statistics import mean, quantiles
 

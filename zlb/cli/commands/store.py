@@ -1,7 +1,5 @@
 """`zlb store`: the size of this machine's store of files, and emptying it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`zlb submit --lend`: which searches browsers may join, and the server that prints their link."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

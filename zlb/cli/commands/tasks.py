@@ -1,7 +1,5 @@
 """`zlb tasks`: run single tasks of a file on peers, which share them among each other."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import time

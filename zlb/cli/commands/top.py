@@ -1,7 +1,5 @@
 """`zlb top`: who works, how busy they are, and what for; drawn anew every second."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

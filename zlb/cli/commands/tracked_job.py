@@ -1,7 +1,5 @@
 """Renders a job at the trackers for `zlb submit`, `zlb wait` and `zlb result`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

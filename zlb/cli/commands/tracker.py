@@ -1,7 +1,5 @@
 """`zlb-tracker`: a member of the replicated tracker, and what people do with the cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Connects commands to the catalog of jobs and to the trackers, and explains long waits on a terminal."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager

@@ -1,7 +1,5 @@
 """`zlb tracker status`, `add`, `remove`, `transfer`, `snapshot`: what people do with a running cluster of trackers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """`zlb undo`: take back what a job has done to the user's files."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import TYPE_CHECKING

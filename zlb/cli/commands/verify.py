@@ -1,7 +1,5 @@
 """`zlb verify FILE`: what a coverage certificate is worth, found out offline (docs/reference/certificate.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`zlb web`: serves the dashboard, metrics and the lending page."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

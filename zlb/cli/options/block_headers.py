@@ -1,7 +1,5 @@
 """Block headers as people see them: nonces and versions, where a job knows integers only."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import click

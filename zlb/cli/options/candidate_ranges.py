@@ -8,8 +8,6 @@
 The last form applies if the second parameter is an `int` without a value, so no command has both readings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from zlb.core.ids import Span

@@ -1,7 +1,5 @@
 """The two forms of a tracker's `--cluster`: ids with endpoints, or only the names of a grid's machines."""
 
-from __future__ import annotations
-
 from zlb.cli.options.types import MachineNameType, MembersType, TextType
 from zlb.core import endpoints
 from zlb.core.ids import Endpoint, NodeId

@@ -1,7 +1,5 @@
 """What all commands share: grouped help, exit codes for what goes wrong, colour, one vocabulary of common options."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

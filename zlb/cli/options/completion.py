@@ -1,7 +1,5 @@
 """Jobs and trackers as arguments: a shell completes those that there are now."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Reads the digests of `--digests FILE`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

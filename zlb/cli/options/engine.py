@@ -1,7 +1,5 @@
 """`--engine` of `zlb submit` and `zlb run`: the options that it excludes, and the connection to its cluster."""
 
-from __future__ import annotations
-
 import logging
 import os
 import warnings

@@ -1,7 +1,5 @@
 """`--hash-on`, the option that chooses the devices that a process hashes on."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

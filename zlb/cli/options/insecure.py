@@ -1,7 +1,5 @@
 """The refusal of `--insecure`, which scripts and saved services of peers and trackers may still pass."""
 
-from __future__ import annotations
-
 import click
 
 from zlb.cli.options.command import option

@@ -1,7 +1,5 @@
 """How zlb was called, so that the commands it suggests can be typed as printed."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

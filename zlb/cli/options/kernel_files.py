@@ -1,7 +1,5 @@
 """Loads the kernel of `--algo FILE.py[:NAME]`. Every mistake raises `click.UsageError`."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

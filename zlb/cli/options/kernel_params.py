@@ -1,7 +1,5 @@
 """`--param NAME=VALUE`: parameters of kernels that have no options of their own, as they are written and shown."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """The type of `--address` and `--pay-to`."""
 
-from __future__ import annotations
-
 from zlb.cli.options.types import TextType
 
 

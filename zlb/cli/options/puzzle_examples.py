@@ -1,7 +1,5 @@
 """`zlb-submit --examples`: puzzles as people meet them, each with the command that solves it."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import click

@@ -1,7 +1,5 @@
 """What options about a hash puzzle take: bytes, digests or parts of one, and ways to write integers."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable

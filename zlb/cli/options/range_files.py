@@ -1,7 +1,5 @@
 """`--range @FILE`: the ranges that would not fit a command line."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

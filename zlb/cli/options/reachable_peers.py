@@ -1,7 +1,5 @@
 """`--peer` and `--tracker` of commands that turn to running peers, and whom they mean."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The options of `zlb run`. Each is declared once, at the attribute that holds its value."""
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -1,7 +1,5 @@
 """Turns the command line of `zlb run` into a `CommandRun`, and refuses the parts of GNU parallel's that zlb lacks."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Sequence, Sized

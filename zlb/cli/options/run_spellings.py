@@ -1,7 +1,5 @@
 """How GNU parallel spells options and their values, where click or the rest of zlb would read them differently."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Container, Sequence

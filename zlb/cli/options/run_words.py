@@ -5,8 +5,6 @@ keeps each word, as `--quote` does. zlb follows GNU parallel, but it accepts the
 written for xargs must not change its meaning in silence.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """Turns the options of `zlb submit` into a `SearchRequest`. Every mistake raises `click.UsageError`."""
 
-from __future__ import annotations
-
 import click
 
 from zlb.cli.options.block_headers import TESTS_MAX, find_wrong_order, integer_spans

@@ -1,7 +1,5 @@
 """`--simd`, the option that chooses how a process compiles its hash loops."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

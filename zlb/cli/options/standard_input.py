@@ -1,7 +1,5 @@
 """Lets `-` stand for standard input in `--words` and `--digests`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable

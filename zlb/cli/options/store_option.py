@@ -1,7 +1,5 @@
 """`--store-dir`. It sets its own variable, which is how Python programs and a peer's child processes name the place."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

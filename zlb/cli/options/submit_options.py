@@ -1,7 +1,5 @@
 """The options of `zlb submit`. Each is declared once, at the attribute that holds its value."""
 
-from __future__ import annotations
-
 import builtins
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """`--like`: a puzzle as it stands in the task, `sha256(X + "YNT7") = "9a1f..."`, becomes the options for it."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

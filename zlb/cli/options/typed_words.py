@@ -3,8 +3,6 @@
 click has no public parser. So the line goes to a twin of the command, whose options only collect their values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """What options take: text in, values out, and one clear line when the text is wrong."""
 
-from __future__ import annotations
-
 import math
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The options of a web server, which `zlb web` and `zlb submit --lend` share."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """What `zlb-sim balance` found, as a table, and as one web page that needs nothing else."""
 
-from __future__ import annotations
-
 import base64
 import html
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The rich console of all commands. Import it late: rich is slow to load."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from typing import Any, TextIO

@@ -4,8 +4,6 @@ A new job is needed only if the trackers are lost, or have no room for more hits
 know of the search. Without trackers, `resume_command.py` repeats the running `zlb submit` instead.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What `zlb bench` prints about a device: all that is needed to judge its rate."""
 
-from __future__ import annotations
-
 import platform
 from importlib.metadata import version
 from typing import Any

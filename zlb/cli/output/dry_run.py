@@ -1,7 +1,5 @@
 """`--dry-run`: what a job would be, how many hits to expect, who would do it, how long it would take."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The life of a process that serves others, on stdout: a line an event, for people or as JSON."""
 
-from __future__ import annotations
-
 import time
 from types import TracebackType
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """Renders figures with matplotlib, which is optional."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable
 from typing import Any

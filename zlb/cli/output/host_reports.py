@@ -1,7 +1,5 @@
 """What `zlb grid add` and `zlb grid remove` print: progress and notes on stderr, and the result on stdout."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import click

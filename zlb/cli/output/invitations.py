@@ -5,8 +5,6 @@ Scripts take the only invitation from stdout, or the first from a log, and must 
 one comes first, and the others are printed only if stderr goes to the same place.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 Whichever process prints an item also logs it: `zlb run`, or `zlb wait` for a detached job. Nothing reads the log back.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from pathlib import Path

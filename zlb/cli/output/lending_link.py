@@ -1,7 +1,5 @@
 """Prints the link with which browsers volunteer."""
 
-from __future__ import annotations
-
 import sys
 import time
 from ipaddress import ip_address

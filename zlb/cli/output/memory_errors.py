@@ -1,7 +1,5 @@
 """Turns the many exceptions that a lack of memory causes into one line."""
 
-from __future__ import annotations
-
 import errno
 import math
 from collections.abc import Iterator

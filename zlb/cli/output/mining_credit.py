@@ -1,7 +1,5 @@
 """The mining part of `zlb credit`."""
 
-from __future__ import annotations
-
 from zlb.cli.options.command import as_json
 from zlb.core import humanize
 from zlb.mining.store import MiningReport

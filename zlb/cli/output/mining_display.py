@@ -1,7 +1,5 @@
 """The output of `zlb mine`: accepted blocks on stdout, messages and a live status on stderr, or JSON lines."""
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -1,7 +1,5 @@
 """How likely a range holds the hits that are wanted."""
 
-from __future__ import annotations
-
 import math
 
 from zlb.core import humanize

@@ -1,7 +1,5 @@
 """Says where the hits of a continued search are not those of one kernel over its whole range."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from zlb.core import humanize

@@ -1,7 +1,5 @@
 """Builds the command that continues an interrupted search."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 from collections.abc import Sequence

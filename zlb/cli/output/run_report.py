@@ -1,7 +1,5 @@
 """What `zlb run` prints: each command's output in one piece, and at the end the items that have failed."""
 
-from __future__ import annotations
-
 import codecs
 import json
 import os

@@ -3,8 +3,6 @@
 Items, output and host names come from other machines, so control characters in them are escaped.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """What `zlb logs` prints about the items that are still running."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Where lines go: results to stdout at once, words to stderr, and perhaps a progress display between the two."""
 
-from __future__ import annotations
-
 import select
 import sys
 import threading

@@ -1,7 +1,5 @@
 """`zlb status` for a search, as text and as JSON (docs/reference/json.md)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """One line on a terminal that says how far something is: written anew again and again, and taken away at the end."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Jobs and peers as text tables and as JSON (docs/reference/json.md)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Container, Mapping, Sequence
 

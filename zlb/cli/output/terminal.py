@@ -5,8 +5,6 @@ and stderr for the whole process if they are terminals, and zlb's own colours an
 `Styled`, `unfiltered` or `console.SafeConsole`. Pipes and files get the original bytes.
 """
 
-from __future__ import annotations
-
 import atexit
 import codecs
 import io

@@ -1,7 +1,5 @@
 """What `zlb top` shows: as plain lines, or as a screen with bars."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Files that are written whole or not at all, in directories that are tried before the work begins."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from errno import EISDIR

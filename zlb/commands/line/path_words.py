@@ -1,7 +1,5 @@
 """Lists the words of a command line that may be paths, with what the line says about each. It reads no files."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator, Sequence, Set

@@ -1,7 +1,5 @@
 """Text with the placeholders of GNU parallel, such as `{}` and `{.}`. Those that zlb lacks are refused."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple

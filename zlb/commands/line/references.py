@@ -4,8 +4,6 @@ The line is only split into words, so this is a guess, and it fails both ways. M
 stay as they are because released commands depend on them. `directory_choice.py` announces the conclusion.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import re

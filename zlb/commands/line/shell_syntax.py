@@ -4,8 +4,6 @@
 that. A mistake here splits an item into words, shows quotes or overlooks a path. It never runs an item.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import takewhile

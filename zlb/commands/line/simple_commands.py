@@ -1,7 +1,5 @@
 """Divides a command line into simple commands, and says which of their programs it cannot do without."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from itertools import pairwise

@@ -5,8 +5,6 @@ the added quotes end those instead, and `$(…)` in a file name would run. So an
 script. The script refers to a variable, in the form that suits the quotes around it, and the item is its value.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Finishes a checkpoint of release 0.3.0 in sh, in which it was begun. bash's `echo` prints differently."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import closing

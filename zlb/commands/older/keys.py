@@ -1,7 +1,5 @@
 """The keys under which release 0.3.0 has stored the results of commands in a checkpoint."""
 
-from __future__ import annotations
-
 from zlb.commands.command_call import CommandCall
 from zlb.commands.released_forms import Row, encode_row
 

@@ -4,8 +4,6 @@ A block is an item without values. Its data travels as an argument of its call, 
 nothing special. Everything else, such as the journal, knows a block only by its description.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import threading

@@ -1,7 +1,5 @@
 """Finds and reads the scripts of a project that an item runs or sources, directly or through other scripts."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

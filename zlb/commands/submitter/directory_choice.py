@@ -1,7 +1,5 @@
 """Decides which commands run in the submitter's directory, and tells the user. Attached and detached runs share it."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Sequence

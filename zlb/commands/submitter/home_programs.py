@@ -1,7 +1,5 @@
 """Lists the submitter's programs, so that a worker can tell one that it lacks from one that is missing at home too."""
 
-from __future__ import annotations
-
 import os
 import re
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The items of `zlb run`: lists after `:::`, lines of files and of stdin, and how they are combined."""
 
-from __future__ import annotations
-
 import csv
 import logging
 import math

@@ -3,8 +3,6 @@
 Only the worker sees the complaint (`worker/missed_paths.py`), and only the submitter knows whether the file exists.
 """
 
-from __future__ import annotations
-
 from zlb.calls.client.objections import list_notices
 from zlb.calls.exchange.results import REPORT_MARK
 from zlb.calls.packing.pickled_calls import relay_notices, report_receivers

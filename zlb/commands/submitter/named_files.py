@@ -5,8 +5,6 @@ has left it out, the project ignores it, or it was written after the project's s
 not sent unasked, and its item fails instead. For paths outside a project, see `requirements.py`.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Words the options with which items that lack an outside path can run on any machine."""
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Sequence

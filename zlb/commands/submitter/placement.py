@@ -8,8 +8,6 @@ An item whose own requirements no peer meets (`requirements.py`) runs on this ma
 So does one that turns out to have missed a file (`missed_inputs.py`). `CommandRouter` decides.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

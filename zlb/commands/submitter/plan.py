@@ -1,7 +1,5 @@
 """What `zlb run` runs for each item, and what a checkpoint knows it by."""
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import os

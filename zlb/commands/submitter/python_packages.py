@@ -1,7 +1,5 @@
 """Chooses the virtual environment whose packages the commands of a project get, in the submitter."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

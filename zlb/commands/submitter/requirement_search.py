@@ -1,7 +1,5 @@
 """Finds the outside paths that an item names, in the submitter, and describes what a machine must have there."""
 
-from __future__ import annotations
-
 import glob
 import os
 import re

@@ -1,7 +1,5 @@
 """The description of a run, and its items as the input of a `map`."""
 
-from __future__ import annotations
-
 import glob
 import os
 import pickle

@@ -9,8 +9,6 @@ The search stays in the working directory. Of a script elsewhere, only its own d
 `--project` sends and compares everything.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The files of `--send` and `--return`: which ones an item has, and at which path its command finds them."""
 
-from __future__ import annotations
-
 import glob
 import os
 import re

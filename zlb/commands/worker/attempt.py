@@ -1,7 +1,5 @@
 """The second step of a command: runs it, and watches for programs and paths that this machine lacks."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

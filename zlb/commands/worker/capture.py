@@ -4,8 +4,6 @@ That output travels with the result. So that a journal can show a long command m
 also sent ahead from time to time.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import tempfile

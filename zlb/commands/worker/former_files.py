@@ -10,8 +10,6 @@ The former one gets its name back only if the file is the item's own, and not on
 A *spare* here is the copy of a file's former version. It is left beside the file, with `SPARE_MARK` in its name.
 """
 
-from __future__ import annotations
-
 import glob
 import io
 import os

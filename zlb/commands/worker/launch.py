@@ -1,7 +1,5 @@
 """Finds the shell, the program and the variables with which this machine starts the commands of a run."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

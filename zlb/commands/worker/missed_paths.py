@@ -1,7 +1,5 @@
 """In a worker: reads from a command's stderr which paths it has missed, and reports them. See `path_facts.py`."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

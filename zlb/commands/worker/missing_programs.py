@@ -5,8 +5,6 @@ A pipeline hides the exit code 127, and the line may go on to replace its input 
 command. Other shells, `xargs` and `env` have no such hook: their complaints are read from stderr afterwards.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

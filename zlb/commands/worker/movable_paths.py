@@ -1,7 +1,5 @@
 """Tells the private directory which outside paths a command names: see `workspace/moved_in/`."""
 
-from __future__ import annotations
-
 import glob
 import os
 import re

@@ -1,7 +1,5 @@
 """Lets a path such as `../raw` lead out of a portable copy, whose parents are private directories."""
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack, suppress
 

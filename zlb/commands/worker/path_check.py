@@ -1,7 +1,5 @@
 """Finds out what this machine has at one outside path of an item, and afterwards what the command has done there."""
 
-from __future__ import annotations
-
 import glob
 import os
 import stat

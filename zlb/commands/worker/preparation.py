@@ -4,8 +4,6 @@ The submitter cannot know the worker's private directory. So it writes the absol
 `--return` as `.zlb-root/data/a`, which becomes absolute again here, because the command may change its directory.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ After a timeout or a cancellation, the pool sends SIGINT only to the worker, if 
 then lets the command run its traps. Whatever is left of it afterwards is killed with the worker.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -5,8 +5,6 @@ exceptions. A hidden entry of the home that only a script reads may go unused, s
 borrowed once all machines have declined the item. The functions raise `CommandNotFound` to decline it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager

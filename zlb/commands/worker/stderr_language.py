@@ -3,8 +3,6 @@
 Most tools end such a message with the C library's text for ENOENT, and quote the name as the locale does.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

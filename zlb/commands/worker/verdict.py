@@ -1,7 +1,5 @@
 """The last step of a command: decides whether an attempt has succeeded, has failed, or is repeated elsewhere."""
 
-from __future__ import annotations
-
 import glob
 import os
 from collections.abc import Sequence

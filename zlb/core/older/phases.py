@@ -1,7 +1,5 @@
 """Reads the state of a job as release 0.4.0 has stored and sent it."""
 
-from __future__ import annotations
-
 from zlb.core.job_phase import (
     Cancelled,
     Complete,

@@ -1,7 +1,5 @@
 """Decides which links of a bus carry relay circuits, from the offers in their greetings. `tunnels` moves the bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -4,8 +4,6 @@ Buses cannot share one, because a context has a single handler of handshakes. No
 waiting for its last messages. So a context is used again by the next bus, and lasts as long as the process.
 """
 
-from __future__ import annotations
-
 import os
 
 import zmq

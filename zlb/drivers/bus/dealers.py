@@ -1,7 +1,5 @@
 """Dials for a bus: finds the address and the key of an endpoint, and keeps one DEALER socket for it."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Callable

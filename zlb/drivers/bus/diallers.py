@@ -6,8 +6,6 @@ connections are looked up, and the answer is numbered. A message is a trusted ac
 descriptor have been so since its answer.
 """
 
-from __future__ import annotations
-
 import zmq
 
 from zlb.drivers.bus.probation import MONITOR_EVENT, Accepted, find_accepted, watch_accepted

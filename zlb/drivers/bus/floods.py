@@ -4,8 +4,6 @@ A socket that one link keeps full is read a tenth of the time. A rate limit woul
 messages cost to handle.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Sends and receives ZeroMQ frames without copying large ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import zmq

@@ -1,7 +1,5 @@
 """Waits for ZeroMQ sockets without blocking the other greenlets of a program that uses gevent."""
 
-from __future__ import annotations
-
 import selectors
 import time
 from importlib import import_module

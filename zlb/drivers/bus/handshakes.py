@@ -12,8 +12,6 @@ If a DEALER's connection breaks before it has read our answer, libzmq gives that
 stays one answer behind from then on. So these names are numbered, and only a DEALER's latest one is valid.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Callable

@@ -5,8 +5,6 @@ Whoever starts its clock after this wait needs to allow only for its own message
 so a nearby node that is suspended costs no time, and neither does a closed port.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Tries whether other machines accept connections, for `zlb doctor`: no machine can find that out about itself."""
 
-from __future__ import annotations
-
 import select
 import socket
 import time

@@ -10,8 +10,6 @@ message, we shut the connection down, upon which libzmq frees the partial messag
 elsewhere the limits on time and on the number of connections remain.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

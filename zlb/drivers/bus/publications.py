@@ -3,8 +3,6 @@
 These sockets check only accounts, so a member of a grid publishes over its links instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

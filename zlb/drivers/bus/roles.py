@@ -1,7 +1,5 @@
 """Passes new certificates and revocations on to the neighbours of a bus, and ends the links that they invalidate."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -8,8 +8,6 @@ A ZeroMQ socket's descriptor only signals that its state may have changed, and s
 that signal. So a socket is also looked at after it was used (`used`), and again for as long as it stays readable.
 """
 
-from __future__ import annotations
-
 import selectors
 
 import zmq

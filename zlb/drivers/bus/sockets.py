@@ -4,8 +4,6 @@ ZeroMQ's routing ids and heartbeats are not used. libzmq 4.3.5 aborts when a hea
 full queue.
 """
 
-from __future__ import annotations
-
 import zmq
 
 from zlb.core import endpoints, limits

@@ -8,8 +8,6 @@
 libzmq runs CURVE only over its own connections, hence the local sockets. They carry ciphertext and confer no trust.
 """
 
-from __future__ import annotations
-
 import os
 import selectors
 import socket

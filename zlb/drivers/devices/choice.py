@@ -1,7 +1,5 @@
 """Finds the devices of this machine, and those that `--hash-on` names."""
 
-from __future__ import annotations
-
 import logging
 import subprocess
 import sys

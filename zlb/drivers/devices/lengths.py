@@ -1,7 +1,5 @@
 """Tells a worker how many candidates share a length, and so a loop that a device would have to compile."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from zlb.core.errors import RemoteProtocolError

@@ -1,7 +1,5 @@
 """The messages between a `DeviceProcess` and its child."""
 
-from __future__ import annotations
-
 import sys
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """Starts and ends the process of a device, as the worker's runs and `ReleaseDevice` ask."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

@@ -9,8 +9,6 @@
 When a device has such a process is decided in `protocols.search.worker.device_life`.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import queue

@@ -1,7 +1,5 @@
 """Sets an access time alone. `os.utime` also sets the modification time, and would undo another process's change."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -3,8 +3,6 @@
 A secret file would shut out peers with another home directory, so it serves only where the kernel does not answer.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Chooses where readings of the machine's activity come from."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable
 from typing import Protocol

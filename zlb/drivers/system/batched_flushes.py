@@ -1,7 +1,5 @@
 """Flushes a batch of named files, with as few calls as their number allows."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """When a file was created, which tells it from a later one with the same inode number."""
 
-from __future__ import annotations
-
 import os
 import struct
 

@@ -1,7 +1,5 @@
 """Reads the limits that containers, systemd and Slurm set through Linux control groups, version 1 or 2."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path, PurePosixPath

@@ -1,7 +1,5 @@
 """Reads a child's stdout and stderr piece by piece. Windows cannot poll pipes, so threads read them there."""
 
-from __future__ import annotations
-
 import os
 import select
 import subprocess

@@ -1,7 +1,5 @@
 """Counts the CPU cores available to this process, within the limits of its container."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """CPU use, input and battery on Windows and macOS, which have no files to read them from."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import sys

@@ -4,8 +4,6 @@ A mark is a read lock of an open file description. It blocks nobody, and ends wi
 elsewhere nobody sees a mark.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import sys

@@ -1,7 +1,5 @@
 """Atomic file replacement, and flushes that survive a power failure."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

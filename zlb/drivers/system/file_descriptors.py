@@ -4,8 +4,6 @@ libzmq accepts every connection. Without a free descriptor (EMFILE) a TCP listen
 listener aborts the process (4.3.5). So incoming connections that take one of the last descriptors are closed.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

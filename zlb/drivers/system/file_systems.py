@@ -1,7 +1,5 @@
 """Where a directory's data really is. Only Linux tells; elsewhere, everything counts as a local disk."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import ExitStack, suppress

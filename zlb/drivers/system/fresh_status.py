@@ -8,8 +8,6 @@ cached names still count, and then for the file. Listing a directory opens it, s
 One call serves a whole decision, because the plain `stat` calls that follow it get the renewed status.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import os

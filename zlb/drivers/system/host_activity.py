@@ -3,8 +3,6 @@
 Each function takes the folder it looks into and gives None where the system does not tell.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress

@@ -5,8 +5,6 @@ cannot wait for any child itself, because that would take the exit status of its
 child, and process 1 only reaps and passes signals on.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Watches files and directories for changes. Only Linux can; elsewhere the watches give the cautious answer."""
 
-from __future__ import annotations
-
 import os
 import struct
 import sys

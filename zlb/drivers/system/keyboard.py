@@ -1,7 +1,5 @@
 """Reads single keys from the terminal, for full-screen displays."""
 
-from __future__ import annotations
-
 import os
 import select
 import sys

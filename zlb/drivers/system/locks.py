@@ -5,8 +5,6 @@ On POSIX they are flock(2) locks, as in every release, so old and new versions e
 The filelock package is not used, because it cannot lock directories and files that hold data.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -1,7 +1,5 @@
 """The files that this process can change through a memory map. Only Linux tells."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import suppress

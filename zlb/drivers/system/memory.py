@@ -1,7 +1,5 @@
 """Allocates and measures memory. Workers use this too, and their environment may lack psutil."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import sys

@@ -1,7 +1,5 @@
 """Tells whether a file can change hands by a link or a rename, with the same effect as a copy."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -8,8 +8,6 @@ So workers get a variable with a random value. A shell that is not our child wai
 this file, which kills every process that has inherited the variable.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -4,8 +4,6 @@ A process cannot leave a user namespace again, and Ubuntu lets it enter one in w
 everything with `try_in_child` first.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

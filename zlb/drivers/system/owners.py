@@ -1,7 +1,5 @@
 """Compares the owners of files. In a user namespace, those of all other accounts seem to belong to `nobody`."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """Measures the peak resident memory of one batch of calls, in its worker."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

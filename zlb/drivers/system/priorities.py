@@ -1,7 +1,5 @@
 """Lowers scheduling priority. Nice values map to QoS classes on macOS and to priority levels on Windows."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

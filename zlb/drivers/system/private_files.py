@@ -1,7 +1,5 @@
 """Files that only their owner may use: by mode on POSIX, by access control list on Windows."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """Child processes and how long they live."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -4,8 +4,6 @@ Memory here is what the system cannot drop: anonymous and shared pages, resident
 address space that was never touched do not count. Workers use this too, and their environment may lack psutil.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -3,8 +3,6 @@
 Every `os.open` of data needs `O_BINARY`: without it Windows translates line ends and stops reading at byte 26.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """Reads from the system how busy a server on this machine is: memory in use, and requests waiting for an answer."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import sys

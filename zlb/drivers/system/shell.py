@@ -1,7 +1,5 @@
 """Quotes printed commands so that they can be pasted into the user's shell."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -5,8 +5,6 @@ wakes only when the signal interrupts that very call. POSIX may deliver the sign
 uses a new one. The wakeup descriptor is written in every case, so `watch_signals` has a thread read it.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

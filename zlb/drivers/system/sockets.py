@@ -1,7 +1,5 @@
 """Socket options, polling and interface addresses."""
 
-from __future__ import annotations
-
 import errno
 import select
 import socket

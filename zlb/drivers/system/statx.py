@@ -1,7 +1,5 @@
 """The system call statx(2), which Python lacks."""
 
-from __future__ import annotations
-
 import ctypes
 import sys
 from functools import cache

@@ -8,8 +8,6 @@ percent of a core. So each search examines only the new process ids. A descendan
 ends. Making the worker a subreaper would be simpler, but then `os.wait` in a call would return foreign children.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

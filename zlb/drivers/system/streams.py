@@ -1,7 +1,5 @@
 """Standard streams: Windows consoles, encodings and closed pipes."""
 
-from __future__ import annotations
-
 import io
 import os
 import select

@@ -3,8 +3,6 @@
 sock_diag(7) answers in 0.1 ms. Some kernels are built without it; /proc/net/tcp has the same rows, but takes 13 ms.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

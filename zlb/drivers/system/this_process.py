@@ -1,7 +1,5 @@
 """Facts about the running process, and adjustments to it that do nothing outside Linux."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import sys

@@ -1,7 +1,5 @@
 """Lets other threads and signal handlers interrupt a poll."""
 
-from __future__ import annotations
-
 import io
 import os
 import socket

@@ -1,7 +1,5 @@
 """Clones and removes files, and lists those that this process is writing."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

@@ -1,7 +1,5 @@
 """Job objects, which take the place of process groups on Windows."""
 
-from __future__ import annotations
-
 import ctypes
 import subprocess
 import sys

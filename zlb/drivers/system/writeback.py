@@ -4,8 +4,6 @@ The kernel would wait up to 30 s, and the `fsync` after the last piece would the
 Starting the writeback blocks while the disk's queue is full, so a thread of its own, `zlb-writeback`, does it.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Keeps the slot of a request whose client has left, because the backend may still work on it."""
 
-from __future__ import annotations
-
 from time import monotonic_ns
 
 from zlb.gateway.proxy.backend_connection import BackendConnection

@@ -1,7 +1,5 @@
 """Looks up the addresses of a backend, and keeps them for when the name server is slow or down."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

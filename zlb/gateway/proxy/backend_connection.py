@@ -1,7 +1,5 @@
 """Opens connections with backends, and keeps them for further requests."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Serves the requests of one client's connection, one after the other."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -1,7 +1,5 @@
 """The base of a gateway's connections."""
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from contextlib import suppress

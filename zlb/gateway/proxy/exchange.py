@@ -10,8 +10,6 @@ Every state can lead to `ENDED`. Before `STREAMING`, a failure becomes an error 
 connection is ended instead, so that it does not take the response for complete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from enum import Enum, auto

@@ -3,8 +3,6 @@
 Any client can send `X-Forwarded-*` headers, so they count only on a connection from a trusted proxy.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import lru_cache

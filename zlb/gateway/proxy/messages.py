@@ -1,7 +1,5 @@
 """What requests and responses share: their headers as llhttp reports them, and chunked encoding."""
 
-from __future__ import annotations
-
 import re
 
 from zlb.core.limits import GATEWAY_HEADERS_MAX

@@ -1,7 +1,5 @@
 """Holds a request's body until its `model` has chosen the backends, and writes the answers of OpenAI's API."""
 
-from __future__ import annotations
-
 import json
 import re
 from codecs import BOM_UTF8

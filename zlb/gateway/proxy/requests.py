@@ -1,7 +1,5 @@
 """Turns a client's bytes into requests, and refuses those that must not reach a backend."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from typing import NamedTuple

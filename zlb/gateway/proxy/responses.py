@@ -1,7 +1,5 @@
 """Turns a backend's bytes into one response for each request, and writes the heads that clients get."""
 
-from __future__ import annotations
-
 import json
 import time
 from email.utils import formatdate

@@ -1,7 +1,5 @@
 """Holds what the connections of a gateway share."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import ssl

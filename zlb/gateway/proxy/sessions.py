@@ -1,7 +1,5 @@
 """Keeps a client on one backend of a pool. Every gateway finds the same one, without sharing any state."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from zlb.gateway.proxy.forwarding import Origin

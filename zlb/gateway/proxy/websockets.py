@@ -4,8 +4,6 @@ Frames are neither buffered nor changed. Only their lengths are read, so that a 
 its close frame between two of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from time import monotonic_ns

@@ -9,8 +9,6 @@ If the host had joined by hand, `state` is a link to its usual state directory, 
 Later releases run `restore` and `remove` of this one, so the module keeps its name and arguments.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -7,8 +7,6 @@
 The options never include --bootstrap, with which a tracker that has lost its log would found a second cluster.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from contextlib import suppress

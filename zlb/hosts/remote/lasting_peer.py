@@ -1,7 +1,5 @@
 """Starts and stops a host's peer or tracker: as a service if the account can have one, else as a detached process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -7,8 +7,6 @@ So the shell reads its start-up files at every start of the peer, and only once,
 as a detached process. The script is for /bin/sh, because a Python from `module load` may not start before that.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

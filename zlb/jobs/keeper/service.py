@@ -3,8 +3,6 @@
 The reactor's thread hands it events. One thread of its own follows them in order, because they touch the disk.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -4,8 +4,6 @@ It has pickles of that release's classes. They are read without those classes: e
 fields are taken by the positions and names that they had then. So today's classes are free to change.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import operator

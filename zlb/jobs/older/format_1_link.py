@@ -1,7 +1,5 @@
 """The link to a job folder of release 0.4.0."""
 
-from __future__ import annotations
-
 from zlb.jobs import keeper_disk
 from zlb.jobs.submitter.keeper_link import KeeperLink, KeptPage, PageReply
 

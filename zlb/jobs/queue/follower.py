@@ -1,7 +1,5 @@
 """Tells the queue how a job stands once it has had its turn."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 

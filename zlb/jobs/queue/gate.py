@@ -1,7 +1,5 @@
 """A runner's wait for its job's turn."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads the folders of the jobs that this machine keeps, often enough for a queue of hundreds to move."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A runner launches it when its job is far back, and it exits when no job is left 
 commands tell a job that is queued from one that nothing will start.
 """
 
-from __future__ import annotations
-
 import hashlib
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Reads from a new job's plan what decides its place in the queue."""
 
-from __future__ import annotations
-
 import hashlib
 import time
 

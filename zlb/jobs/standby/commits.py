@@ -1,7 +1,5 @@
 """Enters a partner's commits into this machine's journal, as if a runner here had made them."""
 
-from __future__ import annotations
-
 import math
 import sqlite3
 from collections.abc import Iterator, Sequence

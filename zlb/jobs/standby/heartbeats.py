@@ -8,8 +8,6 @@
 A dead partner thus delays neither the keeper nor the jobs that have another partner.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterable

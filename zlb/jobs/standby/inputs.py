@@ -4,8 +4,6 @@ This happens before either folder becomes a job. So no standby ever lacks inputs
 the keeper fails the submission, while the user is still there.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """One job with a standby, as its peer drives it: applies the rules of `protocols/jobs/standby.py` to its folder."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -5,8 +5,6 @@ the job, or has commits that are not here. It exits after an error, and when its
 time: as in `PageWriter`, files are durable before the transaction that lists them.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """What a mirror does on its partner's disk. As in `keeper_disk.py`, these are calls, and their names are protocol."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

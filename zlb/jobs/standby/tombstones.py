@@ -4,8 +4,6 @@ Without one, that partner could not tell this from a lost disk, and would contin
 `forgotten-jobs/JOB.MACHINE` in the state directory. It lasts as long as the partner's grant can.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Answers peers' requests for software in the submitter's place. `submitter/job_software.py` fills a job with it."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable

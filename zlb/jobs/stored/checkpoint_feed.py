@@ -5,8 +5,6 @@ code, and the key of each item. Other runs may have used the checkpoint meanwhil
 for the same item is replaced, so that each item is there once.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Sequence
 

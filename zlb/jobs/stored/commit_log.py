@@ -4,8 +4,6 @@ Pages alone cannot: they are deleted once they are collected, and the other mach
 have ended. Commits have random names, because a folder that is restored from a backup uses its positions again.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager

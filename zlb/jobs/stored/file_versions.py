@@ -1,7 +1,5 @@
 """What the user's files were at some time, so that a later process can tell whether they have changed."""
 
-from __future__ import annotations
-
 import fnmatch
 import glob
 import os

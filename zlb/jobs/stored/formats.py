@@ -3,8 +3,6 @@
 Each record is a MessagePack array. Fields are only appended, with defaults, and no name of a class or field is stored.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import struct

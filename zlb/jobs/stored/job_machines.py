@@ -1,7 +1,5 @@
 """Finds the machines of a stored job, and sends them its calls with the rights of its submitter."""
 
-from __future__ import annotations
-
 import logging
 import math
 import os

@@ -4,8 +4,6 @@ A pin is a hard link, or a copy if the store is on another file system. So clear
 and the cache still has the file for the next job when this one has released it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

@@ -8,8 +8,6 @@ A *pin* is a hard link that keeps an entry from being evicted. A *seal* is a mod
 verified (`store/seals.py`).
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import suppress

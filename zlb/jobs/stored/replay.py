@@ -1,7 +1,5 @@
 """Runs the items of a stored map that are left, as an ordinary map whose rows are packed already."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Opens the attempts that a keeper has stored: gives their files to the `Receiver`, and loads their values."""
 
-from __future__ import annotations
-
 import os
 import pickle
 from collections.abc import Callable, Iterable, Sequence

@@ -6,8 +6,6 @@ tables: the items that have ended, and the pages. A file is durable before the c
 knows of it before. So an item is either ended and collectable, or runs again.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import secrets

@@ -1,7 +1,5 @@
 """Copies the collected results of a detached job to its checkpoint."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 

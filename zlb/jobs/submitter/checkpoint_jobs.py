@@ -1,7 +1,5 @@
 """Whoever opens a checkpoint first collects the detached jobs that compute it, so that no item runs twice."""
 
-from __future__ import annotations
-
 import logging
 import os
 from contextlib import closing, suppress

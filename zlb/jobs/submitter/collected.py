@@ -4,8 +4,6 @@ Results stay as the workers have packed them, because whoever collects may lack 
 files `collected-N` beside it. Deliveries are numbered as they arrive here, and an item points to the one that counts.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sqlite3

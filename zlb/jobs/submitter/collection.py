@@ -5,8 +5,6 @@ interrupted. Only then does the keeper delete its copy. Items are always yielded
 gets them all again. `protocols/jobs/collecting.py` decides what counts, and `keeper_contact.py` has the link.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sqlite3

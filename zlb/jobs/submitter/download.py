@@ -7,8 +7,6 @@
 | has a folder before format 4, or a wiped store      | `keeper_disk.read_pieces`, from the start                |
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

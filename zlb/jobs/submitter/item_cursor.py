@@ -1,7 +1,5 @@
 """The place of one reader among the collected items of a job."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from zlb.jobs.submitter.collected import Collected, CollectedItem

@@ -4,8 +4,6 @@ The peers prepare the software during the submission, and the job keeps whatever
 platform can be asked, it carries everything for that platform. `stored/carried_software.py` is the keeper's side.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The warnings of a detached job. The submitter's folder keeps them, so each later `zlb wait` repeats them."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Iterable, Iterator

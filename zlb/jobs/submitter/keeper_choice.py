@@ -1,7 +1,5 @@
 """Asks the peers who would keep a detached job. `protocols/jobs/choice.py` ranks them."""
 
-from __future__ import annotations
-
 import logging
 import os
 from pathlib import Path

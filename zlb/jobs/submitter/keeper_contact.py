@@ -1,7 +1,5 @@
 """A collector's contact with its job's keeper: the link, the position in the keeper's pages, and the job's runner."""
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -1,7 +1,5 @@
 """The submitter's side of `keeper_disk.py`: its calls for one job, on this machine or on another."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import deque

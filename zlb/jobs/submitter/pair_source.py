@@ -4,8 +4,6 @@ One is enough at a time: the keeper has, or will compute, each result that was n
 while `zlb wait` runs, so the choice is checked every few seconds.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

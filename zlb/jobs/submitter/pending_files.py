@@ -1,7 +1,5 @@
 """Warns the next stage of a pipeline that the files of an earlier stage have not been collected."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sqlite3

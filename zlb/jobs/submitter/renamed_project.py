@@ -8,8 +8,6 @@ directory may get the inode of a deleted one, and some file systems number their
 * Otherwise any directory at the old path takes the files, with a warning: the project may have been restored there.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from contextlib import suppress

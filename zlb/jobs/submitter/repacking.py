@@ -5,8 +5,6 @@ with one exception. If collected items have themselves edited or deleted it, as 
 as those have left it, which is what they would find in a local shell.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -13,8 +13,6 @@ It is flushed once, because one power failure may stop this machine and destroy 
 Each part has a digest, which is checked when it is used.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

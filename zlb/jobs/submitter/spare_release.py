@@ -1,7 +1,5 @@
 """Removes spares in batches, also from peers' disks, once the files are delivered. See `workspace/moved_in/`."""
 
-from __future__ import annotations
-
 import shutil
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The part of a submission that gives a job its standby."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import wait
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Follows a new job until an item has started, so that its submitter hears of an obstacle before leaving."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

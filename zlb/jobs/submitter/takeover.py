@@ -5,8 +5,6 @@ been undone. Two items are the same if their code is, and they have equal keys o
 corrected input file has another key.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections import Counter

@@ -4,8 +4,6 @@ A collector that is killed has delivered files that `collected.db` lacks, so the
 Only the record of changes knows of them.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from zlb.core.errors import ZlbError

@@ -8,8 +8,6 @@ A project is not listed at the submission. Its items say which contents they wer
 unchanged by their ctime.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterable, Iterator, Sequence

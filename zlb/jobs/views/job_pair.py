@@ -1,7 +1,5 @@
 """A job with a standby, as its submitter reaches it: it asks both machines, and gives orders to both."""
 
-from __future__ import annotations
-
 import logging
 import time
 from contextlib import suppress

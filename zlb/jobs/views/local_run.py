@@ -1,7 +1,5 @@
 """A map or `zlb run` as the commands see it, and the two kinds that they read from this machine's disk."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Protocol
 

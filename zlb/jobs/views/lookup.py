@@ -1,7 +1,5 @@
 """Finds maps and `zlb run` by their ids: in this machine's state directory, on keepers, and in what programs report."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Collection, Sequence

@@ -1,7 +1,5 @@
 """Copies arrays, bytearrays and memory views, so that those which overlap in memory do so in the copy too."""
 
-from __future__ import annotations
-
 import sys
 from array import array
 from collections.abc import Sequence

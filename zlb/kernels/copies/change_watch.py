@@ -1,7 +1,5 @@
 """Notices a change to what a search shares with its program, because it could not be copied."""
 
-from __future__ import annotations
-
 import dis
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Finds a library's function that the program has replaced. Another process would import the original."""
 
-from __future__ import annotations
-
 import builtins
 import random
 import sys

@@ -5,8 +5,6 @@ A cache has no interface for its entries. So its keys are read through the garba
 copy gets them by the same calls, while it wraps a function that only returns the known results.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache, partial, update_wrapper

@@ -1,7 +1,5 @@
 """A user's kernel with its globals, from which any process can load as many independent kernels as it needs."""
 
-from __future__ import annotations
-
 import io
 import os
 import pickle

@@ -4,8 +4,6 @@ After `np.sqrt = np.cbrt` or `math.pi = 3`, nothing in the program shows that th
 `np.abs is np.absolute` too. Only a fresh import does.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Mapping, Set
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Finds code of a kernel that would compute something else in another process, or in a copy."""
 
-from __future__ import annotations
-
 import dis
 import os
 import sys

@@ -1,7 +1,5 @@
 """The functions that the pickle of a `KernelCopy` calls. Stored searches name them, so they must stay."""
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import Callable, Mapping
 from functools import lru_cache

@@ -4,8 +4,6 @@ It follows sets through variables, attributes, parameters and results, by their 
 it is known to ignore the order, as `len`, `in` and `sorted` do. A set that is written as one of integers is left out.
 """
 
-from __future__ import annotations
-
 import ast
 import dis
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """A user's kernel as one search has it."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from zlb.kernels.copies.change_watch import ChangeWatch

@@ -1,7 +1,5 @@
 """What a kernel's copy has in place of the things that depend on addresses, or on a process's hashes of text."""
 
-from __future__ import annotations
-
 import operator
 import sys
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """A thread that compiles while its search goes on, and that may outlive it."""
 
-from __future__ import annotations
-
 import atexit
 import contextvars
 import threading

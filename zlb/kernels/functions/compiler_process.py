@@ -4,8 +4,6 @@ LLVM cannot be interrupted, and a process would crash if it ended during one of 
 a thread that compiles, whereas this child ends as soon as its parent does.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import pickle

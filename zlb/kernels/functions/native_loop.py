@@ -1,7 +1,5 @@
 """Compiles a translated kernel with LLVM, or loads it from the cache, and calls it."""
 
-from __future__ import annotations
-
 import ctypes
 import hashlib
 import platform

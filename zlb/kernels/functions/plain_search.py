@@ -4,8 +4,6 @@ A peer with another minor version of Python makes an environment for the submitt
 workers need. So this module imports neither NumPy nor the compiler.
 """
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 from typing import Any
 

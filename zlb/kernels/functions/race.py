@@ -12,8 +12,6 @@ neither.
 A verdict holds only until the next one, as later integers may have other costs or other code.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Callable, Iterator

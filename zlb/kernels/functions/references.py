@@ -1,7 +1,5 @@
 """Finds what a kernel refers to, without running it: its globals, its helpers, and theirs."""
 
-from __future__ import annotations
-
 import dis
 import random
 import re

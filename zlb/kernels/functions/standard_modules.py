@@ -4,8 +4,6 @@ The compiler is imported at the first search. By then the user's directory is on
 `numbers.py`, and the program may have assigned `hashlib.md5`. A translation is right only for the original.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

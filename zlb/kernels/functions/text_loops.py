@@ -7,8 +7,6 @@ If the number of digits in some text varies, each power of ten from `10**FIRST_D
 has a constant length there, so that whatever follows it has a constant place.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from functools import partial

@@ -8,8 +8,6 @@ Compiled code uses the SHA instructions if the CPU has them, else the rounds in 
 functions use hashlib.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from typing import Any

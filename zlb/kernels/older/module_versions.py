@@ -1,7 +1,5 @@
 """The version of a kernel in a job that a release up to 0.14.0 has submitted: the text of its module alone."""
 
-from __future__ import annotations
-
 
 def is_module_version(submitted: str, loaded: str) -> bool:
     """Return whether `submitted` is such a version of the loaded kernel. It is the first part of a present one."""

@@ -5,8 +5,6 @@ the `Spec`, the version of LLVM, and the source code that emitted it. Files are 
 checksum, so that any number of processes may use them, and a process that dies while writing does no harm.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import functools

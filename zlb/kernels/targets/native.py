@@ -4,8 +4,6 @@ Code is compiled for a level of x86-64 (-v2, -v3, -v4), not for a model, so it r
 CPU supports several variants, `variant_trials` measures which is the fastest. `ZLB_SIMD` overrides that.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import sys

@@ -13,8 +13,6 @@ A further row with an empty name shows that the baseline exists, even if its pro
 is an index into the call's texts, and all releases skip a record whose index lies beyond them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """The first step of each run with a checkpoint. It loads `resumption.py` only if there may be something to undo."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from zlb.maps.checkpoint.saved_deliveries import (

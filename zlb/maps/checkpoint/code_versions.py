@@ -6,8 +6,6 @@ the results, depend on how and where they were made. So a version also lists the
 digested in the same way for comparing.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

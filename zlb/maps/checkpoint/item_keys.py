@@ -1,7 +1,5 @@
 """`map(key=...)`: the user says what identifies an item, because its arguments differ from run to run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from operator import attrgetter
 

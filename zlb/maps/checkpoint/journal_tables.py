@@ -5,8 +5,6 @@ attempts of a job are consecutive. A failed attempt stays in the table when its 
 a later run, and then gets the position of the attempt that supersedes it.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import time

@@ -4,8 +4,6 @@ The thread that reads the input looks each row up. `result_writer.py` has the th
 journal is committed with them.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -1,7 +1,5 @@
 """Gives a map's code a version, and each of its items the key under which a result is stored. It has no file."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence

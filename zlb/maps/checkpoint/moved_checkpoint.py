@@ -1,7 +1,5 @@
 """Follows a checkpoint that was moved or copied while it had a marker, which is filed under its former path."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Otherwise each result of `--send . --return out/{}` would change the input of ev
 it is as a stored item has written it, so `params.txt` still counts with `--return {}.txt`.
 """
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Sequence

@@ -12,8 +12,6 @@ The job's own deliveries update the baseline, so its outputs are no changes. `ba
 A *name* is a path relative to the project's root, and *texts* are the strings among a call's arguments.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

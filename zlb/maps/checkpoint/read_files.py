@@ -4,8 +4,6 @@ They count for all results, because a worker may keep what one call has read for
 arguments name is left out: it is recorded with that result, so that a change repeats only that call.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 

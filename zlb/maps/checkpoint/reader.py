@@ -1,7 +1,5 @@
 """The items of a checkpoint as plain records, without the script that has written it."""
 
-from __future__ import annotations
-
 import io
 import pickle
 import pkgutil

@@ -1,7 +1,5 @@
 """Turns the result of a call into a row of a checkpoint, in the program that has made the call or in a later one."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Mapping, Sequence
 

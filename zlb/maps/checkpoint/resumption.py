@@ -7,8 +7,6 @@ Files can remain without their results: those that `zlb undo` has left, and thos
 again. A marker that ends in `AFTER_UNDO` then makes the next run undo them, or name them.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterable, Sequence

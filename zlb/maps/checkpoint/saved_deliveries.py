@@ -7,8 +7,6 @@ whatever else the job's record of changes has is undone before the checkpoint is
 A *marker* in the state directory names each job for which that may be needed. Without any, resuming opens nothing.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sqlite3

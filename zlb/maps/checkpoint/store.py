@@ -13,8 +13,6 @@ out. Others can read meanwhile: see `journal_tables.py`.
 Format 1 had a single version, in the tables `code` and `shared_outputs`. The first commit migrates it.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -3,8 +3,6 @@
 That it exists is not enough: a run with another version of the input, or another command, may have replaced it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Pickles results for a checkpoint. They name the program's classes, so a later run gets instances of its own."""
 
-from __future__ import annotations
-
 import io
 import pickle
 import pkgutil

@@ -4,8 +4,6 @@ A change to one that calls name or have read counts like a change to their code.
 do not seem to reach, zlb cannot know whether it matters. That causes a warning, and the results are still used.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import stat

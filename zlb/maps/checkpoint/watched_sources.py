@@ -4,8 +4,6 @@ The walk in `submitter/digests.py` follows only the names in bytecode. A result 
 subclass, or a statement at the top of a module. So an edit to any of these files causes a warning or a restart.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Reads format 1 of a map's checkpoint, which release 0.3.0 has written. It holds a single version of the code."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 

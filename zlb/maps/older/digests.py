@@ -1,7 +1,5 @@
 """The digests of earlier releases, by which the results in their checkpoints are found. They must not change."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """Reads what a killed run of release 0.6.0 has left: the names of files that its checkpoint lacks."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

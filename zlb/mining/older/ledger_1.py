@@ -1,7 +1,5 @@
 """Migrates `ledger.db` from format 1, which release 0.2.0 has written. A new ledger takes the same way."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 

@@ -8,8 +8,6 @@
 Resting is independent of the phase: a peer that drains may rest and resume too.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from zlb.core.limits import SECOND

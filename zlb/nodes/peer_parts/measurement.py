@@ -1,7 +1,5 @@
 """Measures how fast a peer hashes, which decides the size of its first leases."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from zlb.core.events import (

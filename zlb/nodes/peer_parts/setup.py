@@ -1,7 +1,5 @@
 """What a real machine adds to a peer's `PeerConfig`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Chooses the trackers of a peer, keeps links with them, and takes the peer off their roster when it stops."""
 
-from __future__ import annotations
-
 import random
 
 from zlb.core.config import PeerConfig

@@ -7,8 +7,6 @@ that kernel. It then gets one task now and then as a *probe*, and its first succ
 As with false results, each node judges its own links, and never a `worker` that a result merely names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

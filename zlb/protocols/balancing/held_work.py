@@ -1,7 +1,5 @@
 """The two kinds of work that a node holds in its queue: single tasks, and attempts at requests."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """What a node knows of its own load and of those of others, among which its policy chooses."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

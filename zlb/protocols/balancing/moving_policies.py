@@ -1,7 +1,5 @@
 """Policies that decide which waiting tasks move to another peer, each with the paper that it comes from."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from zlb.protocols.balancing.policy import Move, Queue

@@ -1,7 +1,5 @@
 """Sends items to other nodes in batches, and repeats each until it is acknowledged."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice

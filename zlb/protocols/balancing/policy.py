@@ -1,7 +1,5 @@
 """The parts of a balancing policy: where a new task goes, and which waiting tasks move later. Each may be missing."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 `neighbour` may be followed by its two thresholds, as in `neighbour:0.8:1.2`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 

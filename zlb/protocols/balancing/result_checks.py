@@ -5,8 +5,6 @@ it receives before it passes it on. A false hit then never gets past an honest n
 that delivered it, which cannot be forged.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from zlb.core.work import Checker, Oracle, SearchRange

@@ -4,8 +4,6 @@ A function `choose_…` picks one of several equals (`Choose`); push feeds use o
 which peer it runs on, and how often the task has moved (`Route`). Gateways have their own: `gateway/policies.py`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from math import isqrt

@@ -13,8 +13,6 @@ A result with a false hit does not count: the task runs again, and the neighbour
 A task that fails on a neighbour runs again elsewhere: see `failing_peers.py`.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The tasks that a node is responsible for, and their states: waiting, running, or given to a neighbour."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

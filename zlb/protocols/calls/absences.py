@@ -12,8 +12,6 @@ Whatever is still on a silent peer after `RUN_GRACE_NS` is lost, because the pee
 A stalled batch is given up instead of raced against its repeat, because two live copies would write the same files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from zlb.core import limits

@@ -1,7 +1,5 @@
 """Admits the batches of one session to a peer's `Capacity`, in the order in which their data has arrived."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import KeysView
 from typing import TYPE_CHECKING

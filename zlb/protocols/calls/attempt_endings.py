@@ -10,8 +10,6 @@ A peer's `BatchEnded` is not always the end of the attempt, and a failure is not
 A lost call may have started, so with `retries=0` it is not repeated. `attempts.py` limits the repeats of other calls.
 """
 
-from __future__ import annotations
-
 from zlb.core.disk_room import NO_ROOM
 from zlb.core.ids import NodeId
 from zlb.core.node import Core, Subcore

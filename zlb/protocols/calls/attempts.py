@@ -11,8 +11,6 @@ none would repeat a call that takes its machine down for ever. So each kind of f
 With `retries=0` the first three allow no repeat, so a call runs at most once.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 
 from msgspec import Struct

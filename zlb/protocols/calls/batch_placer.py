@@ -10,8 +10,6 @@ bind work to peers that turn out to be slow or busy. So batches are taken from t
 `placement.py` has the rules that need no state: which peers suit a batch, and how they rank.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from operator import attrgetter
 

@@ -10,8 +10,6 @@ attempt has two independent states, each with a table of its transitions:
 Whether another attempt follows is up to the program: see `attempts.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from enum import StrEnum, auto
 from typing import Literal, NamedTuple

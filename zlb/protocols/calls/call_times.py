@@ -1,7 +1,5 @@
 """How long the calls of one function have taken on one peer."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from zlb.core.limits import MS

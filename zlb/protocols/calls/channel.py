@@ -5,8 +5,6 @@ slow link from a lost message, so it only sends a probe. The probe queues behind
 arrives was lost.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Container, Sequence
 from typing import Protocol

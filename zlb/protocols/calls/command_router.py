@@ -10,8 +10,6 @@ The scheduler chooses among the peers. A batch comes back here when all have dec
 `commands/submitter/placement.py` is the driver.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from enum import Enum, auto
 

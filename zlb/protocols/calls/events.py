@@ -1,7 +1,5 @@
 """What `CallScheduler` tells its driver."""
 
-from __future__ import annotations
-
 from zlb.core.events import CallEvent
 from zlb.core.ids import NodeId
 from zlb.core.software import Wanted

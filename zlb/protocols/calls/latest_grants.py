@@ -1,7 +1,5 @@
 """Tells the present keeper of a job from a former one."""
 
-from __future__ import annotations
-
 from zlb.core import limits
 from zlb.wire.job_grant import JobGrant
 

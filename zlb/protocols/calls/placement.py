@@ -1,7 +1,5 @@
 """Which peers a batch may go to. `BatchPlacer` decides when, and takes the least loaded of them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import takewhile
 from operator import attrgetter

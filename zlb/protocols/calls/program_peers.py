@@ -4,8 +4,6 @@ A batch that suits no peer should fail with the reason. But at the start of a pr
 answered yet, and later it may be rebooting. So such questions are answered here, with all three kinds in view.
 """
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 from zlb.core.capacity import Needs

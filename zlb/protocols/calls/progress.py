@@ -8,8 +8,6 @@
 Each report is complete, so any one peer suffices and none needs the earlier reports.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 

@@ -15,8 +15,6 @@ them, the *trial*, is repeated while another peer succeeds with the function. So
 is never repeated. Suspects and peers that are out get only a *probe* now and then, which is an ordinary call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from itertools import chain
 

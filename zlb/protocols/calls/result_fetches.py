@@ -12,8 +12,6 @@ to pin an entry and serve it under a secret, and `FileFetches` asks for the segm
 The driver keeps what has arrived, so the next fetch of that file begins at an offset.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping
 

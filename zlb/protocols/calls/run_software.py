@@ -12,8 +12,6 @@ These items use the run's channel, so they survive a lost link. After a restart 
 and the store has what had arrived. A preparation goes on if its batches move to other peers, because more may follow.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Container
 

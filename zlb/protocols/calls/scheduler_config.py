@@ -3,8 +3,6 @@
 A core emits events for whatever can happen later. The two interfaces here are for answers that it needs within a step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 

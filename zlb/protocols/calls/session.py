@@ -5,8 +5,6 @@ assumes that batches start in that order. The peer's `RunStatus` has a `reason` 
 because another program has taken the slots.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Literal
 

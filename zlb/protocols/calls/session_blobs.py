@@ -31,8 +31,6 @@ In each session, a blob is in exactly one `BlobState`:
 From ASKED and every state below it, `BlobWanted` leads to SUSPENDED at offset 0, and `release` to ABSENT.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Mapping
 from enum import Enum, auto

@@ -14,8 +14,6 @@ the peer accepts it or refuses for good. A peer that lacks our version of Python
 If the driver finds none, the refusal stands. So a program still runs on its own machine if no peer can take it.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Container
 

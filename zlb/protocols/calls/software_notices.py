@@ -1,7 +1,5 @@
 """Decides what the user hears of the installations on a run's peers. What several peers report is said once."""
 
-from __future__ import annotations
-
 from zlb.core import humanize, limits
 from zlb.core.ids import NodeId
 from zlb.protocols.calls.events import CallsNotice

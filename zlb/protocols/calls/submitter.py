@@ -18,8 +18,6 @@ Without such an answer it ends as `Died`, and the program decides whether to try
 `ProgramPeers` has the sessions, which `SessionOpener` opens. `WaitReasons` tells the user why nothing runs.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Mapping, Sequence
 

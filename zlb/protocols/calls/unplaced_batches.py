@@ -5,8 +5,6 @@ the first batch that has to wait, the CPUs would stay idle. If it took them all,
 step. So it keeps a bounded number, and tells the program which needs are *blocked*. The program then skips such calls.
 """
 
-from __future__ import annotations
-
 from zlb.core import limits
 from zlb.core.capacity import Needs
 from zlb.core.labels import has_alternatives

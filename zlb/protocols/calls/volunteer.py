@@ -5,8 +5,6 @@ in order, has a sensible size, and belongs to a batch. For a volunteer this filt
 marks each result as `FinishedWithData`, so that the mark stays with the result whatever becomes of the session.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Protocol
 

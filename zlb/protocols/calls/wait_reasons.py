@@ -4,8 +4,6 @@ A program that waits in silence looks hung, but most waits are over in a moment.
 tick, and each is reported once it has lasted. That the program's own calls fill the slots is no reason.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import NamedTuple
 

@@ -23,8 +23,6 @@ and lose its place in the line each time. So a peer reports only a vacancy that 
 longer one each time that it returns there (`bind_batch` in `session.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from zlb.core.timers import NEVER

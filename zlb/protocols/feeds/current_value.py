@@ -10,8 +10,6 @@ only higher numbers, so that failover repeats nothing. That alone leaves sinks w
 Sinks report what they hold too, because after a restart of all servers only they remember the old numbers.
 """
 
-from __future__ import annotations
-
 from zlib import crc32
 
 from zlb.core.ids import NodeId

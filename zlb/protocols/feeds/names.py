@@ -10,8 +10,6 @@ An offer is a property of a link, and ends with it: nothing is stored, replicate
 the follower checks the publisher's role on its own link.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from zlb.core import endpoints

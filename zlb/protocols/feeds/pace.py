@@ -1,7 +1,5 @@
 """Delays updates for a sink that wants fewer than there are."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from zlb.core.timers import NEVER

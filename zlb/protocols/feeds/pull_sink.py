@@ -6,8 +6,6 @@
 ```
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Iterable

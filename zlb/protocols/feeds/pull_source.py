@@ -3,8 +3,6 @@
 Each follower of a feed chooses its own children, so concurrent joins need no lock. Placement ignores network distance.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@
 ```
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import deque

@@ -3,8 +3,6 @@
 Followers connect to every replicated server, so failover works behind NAT and needs no handshake.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 from zlib import crc32

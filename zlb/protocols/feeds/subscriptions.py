@@ -3,8 +3,6 @@
 Load is pushes an hour, in whole numbers, so that all servers calculate the same from the same table.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Collection, Iterable

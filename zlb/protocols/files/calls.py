@@ -1,7 +1,5 @@
 """Sends the requests of one client to a file server, and repeats them until each has its answer."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 

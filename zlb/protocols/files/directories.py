@@ -7,8 +7,6 @@ The order of writes makes a crash harmless. A file is created before its name an
 is a number without a name, never a name without a file. Such numbers are removed when the server starts again.
 """
 
-from __future__ import annotations
-
 import errno
 from collections import OrderedDict
 from collections.abc import Generator

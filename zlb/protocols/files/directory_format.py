@@ -3,8 +3,6 @@
 A disk writes a sector whole or not at all, so a change of one entry is there or not, whenever power is lost.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable
 from functools import cached_property

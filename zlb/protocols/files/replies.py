@@ -1,7 +1,5 @@
 """Remembers a server's last answers, so that it performs a repeated mutation only once."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Gives the free slots of backends to the oldest waiting requests of all gateways."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heapreplace

@@ -10,8 +10,6 @@ A gateway that keeps following another arbiter must hear one that we do not. Tha
 both arbiters grant, and the operator is warned.
 """
 
-from __future__ import annotations
-
 from zlb.core.ids import NodeId
 from zlb.core.limits import MS, SECOND
 from zlb.protocols.membership.failure_detector import FailureDetector

@@ -1,7 +1,5 @@
 """What a gateway knows of one server: its work, its speed, and whether it fails."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from heapq import heappop, heappush

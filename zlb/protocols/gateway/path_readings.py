@@ -1,7 +1,5 @@
 """Lists the paths that servers may take a request's path for. They disagree about `.` and `..`."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import unquote
 

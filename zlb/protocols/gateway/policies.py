@@ -3,8 +3,6 @@
 All see the same servers: those that work, have room, and do not drain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from math import inf
 from operator import attrgetter, itemgetter

@@ -1,7 +1,5 @@
 """Groups backends into pools by host, path and model, and says which backends of a pool may get a request."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property

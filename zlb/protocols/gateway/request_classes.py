@@ -1,7 +1,5 @@
 """Estimates the cost of requests. Those with the same method and route cost about the same."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping
 from functools import lru_cache

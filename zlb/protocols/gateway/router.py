@@ -3,8 +3,6 @@
 Work is counted in time, not in requests: a report that takes a second weighs as much as a hundred small pages.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Collection, Iterable, Mapping

@@ -1,7 +1,5 @@
 """What an operator configures for a backend: its capacity, and which requests it serves."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ if it had waited longer than is usual for its route. If the response had begun, 
 than a whole response usually takes, so slow downloads and endless event streams do not count.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from zlb.core.limits import SECOND

@@ -17,8 +17,6 @@ Raft would stop the minority of a partition, and one of two gateways; with an ar
 Leasing slots ahead would save a round trip, but one could idle at a gateway while an older request waits at another.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, deque
 from collections.abc import Iterable
 from dataclasses import dataclass

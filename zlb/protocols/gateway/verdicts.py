@@ -1,7 +1,5 @@
 """What the outcome of a request says about its backend."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from functools import cache
 

@@ -1,7 +1,5 @@
 """Who may see, read and control a job, given the role of its link. `membership.permissions` has the roles."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Which machine keeps a detached job: the one that is most likely to be there in the morning."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from typing import NamedTuple

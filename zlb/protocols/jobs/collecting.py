@@ -5,8 +5,6 @@ or its folder may have been restored. So positions only say where to read on. Wh
 a job is finished only when its items have been counted here.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import NamedTuple
 

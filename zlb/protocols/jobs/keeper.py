@@ -16,8 +16,6 @@ job. This core only looks at the folders, and reacts:
 ```
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

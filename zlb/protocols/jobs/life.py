@@ -8,8 +8,6 @@ Each `zlb retry` begins a new *round*. A summary counts only for the round that 
 ended is open again as soon as the retry is recorded.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 from msgspec import Struct

@@ -6,8 +6,6 @@ whichever comes first: its submitter dismisses it, or a peer that has seen the l
 (`calls/latest_grants.py`).
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 from msgspec.structs import replace

@@ -15,8 +15,6 @@ Jobs that have started share the slots, so a short job does not wait for the end
 starter of a machine without a peer all apply `find_turns` to what the jobs' folders say.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum, auto
 from typing import Literal, NamedTuple

@@ -34,8 +34,6 @@ Both grants expire together. A later one for the standby would fence the keeper 
 survive a standby that takes over during a short cut and dies afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Both are signed with the grid's key, so any node can check them without asking the owner.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Callable, Iterable

@@ -3,8 +3,6 @@
 An expired member is not renewed, or forgotten machines would never lose access.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from msgspec import Struct, field

@@ -4,8 +4,6 @@ A cluster has a name, which its owner chooses, and an id, which is drawn when it
 by mistake. Their logs have nothing in common, so their trackers must never replicate, vote or remove each other.
 """
 
-from __future__ import annotations
-
 import random
 from typing import NamedTuple
 

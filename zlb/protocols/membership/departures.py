@@ -1,7 +1,5 @@
 """Remembers who has left, so that commands can say who is missing."""
 
-from __future__ import annotations
-
 from zlb.core.ids import NodeId
 from zlb.core.limits import DEAD_PEER_NS, DEAD_PEERS_MAX
 

@@ -4,8 +4,6 @@ Lost peers are redialled with backoff for ten minutes, and those named by `--pee
 to 60 s heals partitions.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Collection, Iterable, Iterator
 from enum import Enum, auto

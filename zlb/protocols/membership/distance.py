@@ -8,8 +8,6 @@ A HELLO that asks for no link is a probe; the WELCOME that answers it brings its
 ```
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from zlb.core.events import Notice

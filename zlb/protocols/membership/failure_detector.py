@@ -3,8 +3,6 @@
 Used for neighbours on a link, for peers on the tracker's roster, and for leases that a worker has to renew.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Hashable
 

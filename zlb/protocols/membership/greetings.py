@@ -1,7 +1,5 @@
 """What a node says about itself and its neighbours in HELLO and WELCOME, and from whom it hides that."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Invitations as one line of text, `zlb1:…`, with the address and the key of a peer that lets machines join."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

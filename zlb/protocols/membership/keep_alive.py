@@ -17,8 +17,6 @@ of their first tracker arrives, and each node gets those of all its neighbours a
 heartbeat, so nothing depends on the tracker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Lets a program find its grid again after it has lost all links."""
 
-from __future__ import annotations
-
 from zlb.core.effects import Effect
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import PEERS_KNOWN_MAX

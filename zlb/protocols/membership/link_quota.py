@@ -14,8 +14,6 @@ A member ranks the endpoints that it dials by a hash of them and its own id (ren
 ends up at its best reachable member that has room, evenly and without any coordination, and moves on when that fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from hashlib import blake2b
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """What the parts of `Links` may read of it. They change nothing there."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """Publishes our load, and keeps the latest load of each other node: that with the greatest (incarnation, sequence)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 

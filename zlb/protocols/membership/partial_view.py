@@ -15,8 +15,6 @@ with links that are shed again seconds later. So a peer that was referred elsewh
 members that it ranks best (see `link_quota`), and none that is worse than a link that it has.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass

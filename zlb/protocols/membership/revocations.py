@@ -6,8 +6,6 @@ sign a union, so they keep and pass on every list that has an entry which the ot
 those, it signs their union, and one list remains.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterable
 

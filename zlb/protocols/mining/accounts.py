@@ -6,8 +6,6 @@ reorganisation can only change which blocks those are, so nothing is lost or pai
 Balances are derived in this way because no update can be atomic with the node's acceptance of a block.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping

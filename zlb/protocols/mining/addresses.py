@@ -3,8 +3,6 @@
 The miner builds addresses and coinbases with btclib, and so each implementation checks the other.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from zlb.core.limits import ADDRESS_CHARACTERS_MAX

@@ -1,7 +1,5 @@
 """Block headers, Merkle branches and targets. Hashes are in header order, the reverse of how they are displayed."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from fractions import Fraction

@@ -6,8 +6,6 @@ is verified and earns credit. Evidence about a peer carries over from job to job
 Mining jobs are not subleased, because a parent could report its subworker's hashes as its own.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

@@ -4,8 +4,6 @@ The coinbase's extranonce is: job number | extranonce1 (the connection) | extran
 therefore valid for one job of one connection only. It cannot be replayed, or counted at another job's difficulty.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

@@ -8,8 +8,6 @@ Advancing that amount to the largest volunteers would need no trust in the opera
 changing their address.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from zlb.protocols.search.verification.credit import split

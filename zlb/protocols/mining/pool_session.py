@@ -1,7 +1,5 @@
 """The client side of one Stratum v1 connection, with version rolling (BIP 310) and `mining.set_extranonce`."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from typing import Annotated, Any, NamedTuple

@@ -9,8 +9,6 @@ Any credit difficulty at or above the hardware's minimum gives the right credit 
 before the job is hashed. A miner therefore gains nothing by a false suggestion or by withholding easy shares.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 

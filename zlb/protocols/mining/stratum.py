@@ -1,7 +1,5 @@
 """The syntax of Stratum v1: one JSON-RPC object per line. Invalid input raises `StratumError` and nothing else."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """The answer to `getblocktemplate` (BIP 22, BIP 145), under the node's field names."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

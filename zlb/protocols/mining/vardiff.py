@@ -1,7 +1,5 @@
 """Variable difficulty: keeps a Stratum miner of any speed near one share per `SHARE_NS`."""
 
-from __future__ import annotations
-
 from decimal import ROUND_DOWN, Context
 
 from zlb.core.limits import SECOND

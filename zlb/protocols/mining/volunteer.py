@@ -1,7 +1,5 @@
 """A peer's side of mining: it checks whom a header pays before hashing it, and signs its payout address."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from io import BytesIO
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The sliding window of verified work that a block's reward is split over (pay per last N shares, PPLNS)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from typing import NamedTuple

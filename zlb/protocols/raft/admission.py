@@ -15,8 +15,6 @@ Both use only messages that every release sends. One assumption remains: an elec
 over before the replica has been restarted and brought up to date.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 

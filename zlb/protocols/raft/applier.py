@@ -1,7 +1,5 @@
 """Applies committed entries to the state machine, takes and installs snapshots (§5), and releases reads (§6.4)."""
 
-from __future__ import annotations
-
 from zlb.core.config import RaftConfig
 from zlb.core.events import CommandApplied, ReadConfirmed
 from zlb.core.ids import NodeId

@@ -1,7 +1,5 @@
 """How a follower handles a leader's messages: it appends entries (§3.5), and installs snapshots from chunks (§5.3)."""
 
-from __future__ import annotations
-
 import zlib
 
 import msgspec

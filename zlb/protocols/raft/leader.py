@@ -1,7 +1,5 @@
 """The state of a leader: the progress of each follower, pending reads, and configuration changes under way."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 from dataclasses import dataclass, field

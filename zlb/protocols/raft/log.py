@@ -1,7 +1,5 @@
 """The log of one replica: a snapshot and the entries after it, and the latest configuration among them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Counts majorities, and makes the changes of a configuration after which old and new majorities overlap (§4.1)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from zlb.core.ids import NodeId

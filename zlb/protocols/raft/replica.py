@@ -13,8 +13,6 @@ Invariants:
 * `committed` never decreases while it runs, and entries up to it are applied once, in order.
 """
 
-from __future__ import annotations
-
 import random
 
 from msgspec.structs import replace

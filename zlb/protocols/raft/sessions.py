@@ -4,8 +4,6 @@
 and all three are encoded by position, so their fields must keep their order.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from enum import StrEnum
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The interface of a replicated state machine, roles of replicas, and reasons to refuse a request."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Protocol
 

@@ -6,8 +6,6 @@ has free, so it shrinks as the disk's owner, or a running item, needs the room.
 Inodes have their own bound: if each free one counted as a block, an empty ext4 would seem three quarters full.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

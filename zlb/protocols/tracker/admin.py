@@ -4,8 +4,6 @@
 appended, with defaults.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec import Struct
 

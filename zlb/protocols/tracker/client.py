@@ -10,8 +10,6 @@ What is asked in one wake-up travels together. A repeated command happens twice 
 that would do harm are given `once`, and are then sent one after the other (Ongaro 2014, §6.3).
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Sized
 from dataclasses import dataclass

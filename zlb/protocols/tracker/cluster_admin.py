@@ -1,7 +1,5 @@
 """Serves the requests of `admin`: reports the state of a cluster, and changes its members and its leader."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

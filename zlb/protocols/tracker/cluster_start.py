@@ -7,8 +7,6 @@ Recovery creates a new cluster, because the old majority may merely be partition
 versions by 10^9 to pass any lost entries.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The commands in the tracker's log, and their results. A command is encoded as its name and its fields."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Annotated, Any

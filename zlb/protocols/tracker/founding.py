@@ -16,8 +16,6 @@ Members are identified by name, because endpoints change. A mistyped host name c
 the majority.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """What the trackers know of one job. `registry.py` changes it."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 import msgspec

@@ -4,8 +4,6 @@ No single source knows that. Trackers know a search's status, but not whether it
 only a coordinator knows why no peer works. Each screen gathers what it can, and shows what `decide_state` returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import NamedTuple

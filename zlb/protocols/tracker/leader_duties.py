@@ -1,7 +1,5 @@
 """What the leader of the tracker decides: which peers are members, who coordinates which job, where trackers listen."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from zlb.core.held_searches import find_held_search, find_new_folder, is_held

@@ -1,7 +1,5 @@
 """Queries to a tracker, and their answers from the registry. Encoded like `commands`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Annotated, get_args

@@ -1,7 +1,5 @@
 """Registers a peer: it sends heartbeats to one tracker at a time, which answers with the present jobs and peers."""
 
-from __future__ import annotations
-
 import random
 
 from zlb.core.effects import Effect

@@ -14,8 +14,6 @@ During a rolling upgrade, replicas of two releases apply the same log. So the ef
 release: a new rule is switched on by a command of its own, once every member supports it (see `upgrade.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import chain, filterfalse
 from typing import Any, NamedTuple

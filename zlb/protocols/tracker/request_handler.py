@@ -7,8 +7,6 @@
 ```
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from zlb.core.effects import Effect

@@ -1,7 +1,5 @@
 """A tracker's service to peers: it takes their heartbeats, and sends them the roster of trackers and jobs."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from functools import partial

@@ -4,8 +4,6 @@ With a thousand running jobs, a whole roster takes 100 KB, and it changes many t
 needs no retry: the peer's next heartbeat names its version, and is answered with all changes since then.
 """
 
-from __future__ import annotations
-
 from itertools import takewhile
 
 from msgspec.structs import replace

@@ -7,8 +7,6 @@ only when every member is linked and has announced the capability. From then on,
 * Each replica saves a snapshot at once. Such a tracker refuses its format, so it never replays the command.
 """
 
-from __future__ import annotations
-
 from zlb.core.effects import Effect
 from zlb.core.ids import NodeId
 from zlb.protocols.membership.links import Links

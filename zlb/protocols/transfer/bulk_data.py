@@ -14,8 +14,6 @@ source names, gets the rest from them, and returns to the source when its `Sourc
 The segments of input files travel in the same way, but are kept on disk: see `shared_files.py`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections import OrderedDict

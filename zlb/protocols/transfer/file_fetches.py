@@ -11,8 +11,6 @@ The driver looks up, writes and verifies. Files are fetched in the order of thei
 Whatever fails is left to `BlobWanted`, after which the submitter sends the file itself.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Container, Iterable
 from functools import partial

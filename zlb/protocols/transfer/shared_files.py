@@ -5,8 +5,6 @@ that the submitter has drawn for the file, followed by its number. So only the p
 out that it exists. Segments have no manifest, because the whole file is hashed when it has arrived.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field

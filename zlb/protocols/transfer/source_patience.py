@@ -6,8 +6,6 @@ each piece that arrives buys a multiple of the time that the source takes for on
 that time has run out. A fetch thus takes a bounded multiple of what the source alone would need.
 """
 
-from __future__ import annotations
-
 from zlb.core.limits import MS, SECOND
 
 GRACE_NS = 3 * SECOND

@@ -1,7 +1,5 @@
 """When former versions go: all of them after some days, and most of them earlier if their disk is full."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Container, Iterator
 from itertools import takewhile

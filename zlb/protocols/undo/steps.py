@@ -5,8 +5,6 @@ Therefore nothing is assumed: each step is judged, the latest first, by what is 
 structs, so fields are only appended.
 """
 
-from __future__ import annotations
-
 from enum import Enum, StrEnum, auto
 
 from msgspec import Struct

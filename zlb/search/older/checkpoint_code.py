@@ -1,7 +1,5 @@
 """The kernel in a checkpoint of a release up to 0.14.0, which has fewer digests. Before 0.11.0 it has none."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The slices of a held search: calls that outlast their volunteers, and whose hits a worker of the keeper confirms."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError, Future

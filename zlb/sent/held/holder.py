@@ -1,7 +1,5 @@
 """The keeper's thread that coordinates a detached search, and sends its slices as calls."""
 
-from __future__ import annotations
-
 import logging
 import random
 import secrets

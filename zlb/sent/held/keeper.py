@@ -1,7 +1,5 @@
 """The keeper of a held search, as the commands see it: what it says, and what they can ask of it."""
 
-from __future__ import annotations
-
 import logging
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Lets browsers join a held search. Its holder serves them on loopback, and `browsers/relay.py` passes them on."""
 
-from __future__ import annotations
-
 import math
 from contextlib import ExitStack
 

@@ -8,8 +8,6 @@ peer starts another. With `--with-parent` it exits when its stdin closes.
 `core/held_searches.py` has this module's name, by which a lower layer starts it.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """How a keeper finds the trackers of a held search, and asks them for its state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

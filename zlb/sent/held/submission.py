@@ -1,7 +1,5 @@
 """Submits a held search: the kernel goes to a keeper, and then the search to the trackers."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Simulates uplinks of limited bandwidth, with the bulk lanes that the real bus runs over them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Simulates the slots of a machine, which search ranges in virtual time. It stands for `drivers.kernel_threads`."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass

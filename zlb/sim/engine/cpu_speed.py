@@ -1,7 +1,5 @@
 """The speed of a simulated CPU over time: constant, or lower while the owner uses the machine, with pauses."""
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_right
 from dataclasses import dataclass

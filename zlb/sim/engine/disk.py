@@ -1,7 +1,5 @@
 """Simulates the disk of a machine: records are durable once a sync after them has succeeded."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

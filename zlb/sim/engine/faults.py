@@ -1,7 +1,5 @@
 """The faults that a simulated world can inject, and the seeded random streams that drive them."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, fields
 

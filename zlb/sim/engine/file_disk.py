@@ -1,7 +1,5 @@
 """Simulates the disk of a file server and its cache in memory, which is fast, and lost when the power fails."""
 
-from __future__ import annotations
-
 import errno
 import heapq
 from collections import OrderedDict

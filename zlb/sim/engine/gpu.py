@@ -1,7 +1,5 @@
 """Simulates a machine that also hashes on a device. It stands for `drivers.devices`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from zlb.core.ids import RunId

@@ -1,7 +1,5 @@
 """Simulates a kernel: the hits of a job are known beforehand, and a function decides which integers are samples."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 
 import numpy as np

@@ -4,8 +4,6 @@ As with ZeroMQ, the socket of a dialler reconnects by itself when the listener r
 connection, from an unknown node.
 """
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from collections.abc import Callable

@@ -5,8 +5,6 @@ the queue. A constant per step keeps a run deterministic, but hides code whose c
 code, give the world a stopwatch: each step then costs what it took in this process.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 RECEIVE_NS = 100_000

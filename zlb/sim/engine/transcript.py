@@ -1,7 +1,5 @@
 """Records all events of a simulation, and hashes them: the same seed has the same digest in every process."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import deque
 

@@ -3,8 +3,6 @@
 Nodes run the same code as in production. The same seed gives the same run.
 """
 
-from __future__ import annotations
-
 import gc
 import heapq
 import random

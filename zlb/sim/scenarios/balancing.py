@@ -3,8 +3,6 @@
 Connections are always there, and there are no jobs, so that a thousand peers can be simulated on one core.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

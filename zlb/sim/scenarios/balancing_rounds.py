@@ -4,8 +4,6 @@ Tasks, queues and what peers know of their neighbours are as in `scenarios.balan
 But there are no messages: reports and tasks arrive immediately. Peers do not fail, nor pass on reports of others.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from math import exp, log

@@ -4,8 +4,6 @@ Which integers they cheat about depends only on the integers and on the name of 
 matter how a coordinator divides a job, and machines that collude report the same false results.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

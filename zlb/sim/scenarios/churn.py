@@ -1,7 +1,5 @@
 """Draws when volunteers' machines are available, with the distributions that were measured for SETI@home."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Iterator

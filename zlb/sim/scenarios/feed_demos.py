@@ -1,7 +1,5 @@
 """The output of `zlb feed demo`: simulated nodes of a feed say what they do while others join or die."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 

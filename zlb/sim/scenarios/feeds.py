@@ -1,7 +1,5 @@
 """Simulates a feed with thousands of sinks in a pull tree, which join, leave and die."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple, cast

@@ -4,8 +4,6 @@ The server and the clients' requests are those of production (`nodes.file_server
 clients exist only here: real clients use those of the program that reads, such as pandas, or of the operating system.
 """
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from collections.abc import Generator

@@ -3,8 +3,6 @@
 Each write has a content of its own, its version. So every read shows which write it saw.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Simulates gateways that share the slots of their backends, with their real links, routers and queues."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Simulates gateways that distribute requests among servers, with the code by which `zlb gateway` chooses."""
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import Counter

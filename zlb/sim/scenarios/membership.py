@@ -1,7 +1,5 @@
 """Simulates how peers find each other, and which of them are linked while others join or the network fails."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence

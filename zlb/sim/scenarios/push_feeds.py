@@ -1,7 +1,5 @@
 """Simulates replicated servers that push a feed to sinks. Servers die, return, and share the sinks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field

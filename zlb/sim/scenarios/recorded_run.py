@@ -1,7 +1,5 @@
 """Reads a run of real peers that `zlb tasks --record` has written, measures it, and simulates it again."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterable

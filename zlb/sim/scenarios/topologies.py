@@ -1,7 +1,5 @@
 """Builds the graphs of neighbours on which balancing is simulated."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from math import isqrt

@@ -7,8 +7,6 @@ Nodes are those of production. There are no random faults, only those that `Flee
 (`Fleet.scale`) and messages cost nothing. Its figures say nothing about how large a real grid can be.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Queues, gossip and policies are those of real peers. Tasks take 0.1 s on average
 only that mean. In rows without a load, all tasks are given to one peer at the start, to measure the convergence time.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Studies the load of every peer over time, after one peer of a half-loaded grid is given a burst of tasks."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import fmean, pstdev

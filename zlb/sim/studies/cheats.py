@@ -9,8 +9,6 @@ Smaller jobs repeat this with every method and all volunteers behind one hub. Sa
 leases, which several volunteers share, so the formula for leases does not apply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from math import sqrt

@@ -7,8 +7,6 @@ all rates.
 The reference values are from an independent model with the same rules and parameters, as means of 3 seeds.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

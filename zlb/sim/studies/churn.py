@@ -5,8 +5,6 @@ fleet does the same with a minute for each hour (`churn.IN_MINUTES`). One stay i
 and one machine in ten leaves each minute.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any

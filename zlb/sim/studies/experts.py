@@ -6,8 +6,6 @@ choose among the best experts for a token. It knows how many tokens it has sent 
 at the last report.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

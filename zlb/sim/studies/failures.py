@@ -4,8 +4,6 @@ Some peers are suspended again and again, like a laptop with a closed lid. When 
 have been silent. With Lifeguard (Dadgar et al. 2018) it first suspects itself.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@
 loses power; times are those before that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import product

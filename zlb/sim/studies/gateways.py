@@ -1,7 +1,5 @@
 """Studies how well gateways distribute requests: by their reports to each other, and with slow servers."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ zlb uses flooding for the list of removed members, which everybody has to know. 
 simulated in rounds, with numpy. The reference is the formula of Serf's convergence simulator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import log

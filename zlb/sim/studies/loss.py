@@ -6,8 +6,6 @@ with probability 1 - (1 - 1/k)^h. In zlb, each device reports directly to the su
 since the last report is lost, and the slice that it was searching then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import mean

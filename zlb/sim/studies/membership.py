@@ -5,8 +5,6 @@ overlay counts as formed when it is connected and every running peer has `LINKS_
 the same event without discovery, where peers keep only their configured links.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """The parts that the studies' plots share. They draw on matplotlib's axes, which the caller provides."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -8,8 +8,6 @@ Papers: Mitzenmacher, "The Power of Two Choices in Randomized Load Balancing" (2
 Information?" (2000); Dahlin, "Interpreting Stale Load Information" (2000).
 """
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from collections.abc import Callable, Sequence

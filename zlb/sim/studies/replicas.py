@@ -1,7 +1,5 @@
 """Studies how soon sinks of a feed get another server when theirs dies, and how many false alarms there are."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from statistics import mean

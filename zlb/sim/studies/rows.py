@@ -1,7 +1,5 @@
 """The parts that all studies share: their description, and their results as a table or CSV."""
 
-from __future__ import annotations
-
 import csv
 import io
 import math

@@ -4,8 +4,6 @@ It repeats two runs of the study `balancer`, one under steady load and one with 
 Every peer has five random neighbours, so that only the size changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any

@@ -4,8 +4,6 @@ The grid is one that users build: peers join by invitation from behind NAT, time
 cost the hubs CPU time. All peers are equally fast. The job grows with the grid, so that its ideal duration is constant.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

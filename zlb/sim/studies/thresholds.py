@@ -9,8 +9,6 @@ for an exponential time, and take min(Exp(0.05), 0.5) of a machine. They may mov
 the policy `neighbour`, which real peers use for waiting tasks.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass

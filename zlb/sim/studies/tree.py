@@ -1,7 +1,5 @@
 """Studies how long an update takes from the source of a pull tree to its sinks, by depth and by when sinks poll."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import mean, quantiles

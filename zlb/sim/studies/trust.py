@@ -4,8 +4,6 @@ A fifth of the peers return a false hit at once, without working. So they always
 results, repeating tasks and learning whom to distrust are all done by the real `TaskQueue`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial

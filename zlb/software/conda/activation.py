@@ -1,7 +1,5 @@
 """Activates a conda environment without conda, by the same steps as `conda activate`."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

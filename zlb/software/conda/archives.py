@@ -1,7 +1,5 @@
 """Downloads conda archives, and checks them against their SHA-256."""
 
-from __future__ import annotations
-
 import re
 from http.client import HTTPException
 from pathlib import Path

@@ -5,8 +5,6 @@ That covers edited and deleted files, the results of post-link scripts, the user
 digest. As in the layers of a container image, a character device marks a deleted file.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re

@@ -1,7 +1,5 @@
 """The format in which a submitter describes a conda environment. Detached jobs store it."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct

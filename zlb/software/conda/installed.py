@@ -1,7 +1,5 @@
 """Reads the submitter's conda environment: its packages, what pip has added, and which files differ from both."""
 
-from __future__ import annotations
-
 import csv
 import os
 import stat

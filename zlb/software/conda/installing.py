@@ -8,8 +8,6 @@ The cache is locked only while micromamba runs, so that a slow submitter holds u
 outgrows its limit, which leaves the environments whole.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

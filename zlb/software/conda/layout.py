@@ -1,7 +1,5 @@
 """What the names in a conda environment tell. This is all that a run reads unless another machine needs more."""
 
-from __future__ import annotations
-
 import os
 from hashlib import sha256
 from pathlib import Path

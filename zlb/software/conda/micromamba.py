@@ -4,8 +4,6 @@ It is one file that needs only the C library. So the submitter can hand it to a 
 whose Python is too old for zlb.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The submitter's answers about a conda environment, or about a Python. One thread at a time asks for them."""
 
-from __future__ import annotations
-
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

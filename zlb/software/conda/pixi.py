@@ -1,7 +1,5 @@
 """The activation that a pixi workspace declares in its manifest, which is outside the environment's directory."""
 
-from __future__ import annotations
-
 import json
 import tomllib
 from collections.abc import Mapping

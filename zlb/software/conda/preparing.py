@@ -1,7 +1,5 @@
 """Asks the submitter what a conda environment holds, and finds or builds it in this machine's environment cache."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterator

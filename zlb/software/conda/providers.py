@@ -1,7 +1,5 @@
 """Passes the requests of a scope to its offer, which is imported and made on first use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import cache, partial
 from pathlib import Path

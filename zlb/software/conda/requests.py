@@ -4,8 +4,6 @@ A run may have several environments, and a Python besides. Each has a *scope*, w
 `conda-0.list`, `conda-python.archive`. What pip has added is requested as usual, but in that scope.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

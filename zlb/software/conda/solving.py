@@ -1,7 +1,5 @@
 """Chooses conda packages for a machine that cannot run the submitter's. It runs in the submitter."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ pixi keeps only unpacked packages, and so does conda after `conda clean --tarbal
 files but another digest, so a machine uses such a *stand-in* only for the environment that it has asked for.
 """
 
-from __future__ import annotations
-
 import gzip
 import os
 import tarfile

@@ -4,8 +4,6 @@ A file's name is the same on every machine. It begins with `site/` in site-packa
 with `data/` elsewhere in the environment. A *tree* is a directory that has a package's files under these names.
 """
 
-from __future__ import annotations
-
 import io
 import marshal
 import os

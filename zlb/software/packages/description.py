@@ -1,7 +1,5 @@
 """The answer to a request for `PACKAGE_LIST`. Detached jobs store it, so fields may only be appended."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

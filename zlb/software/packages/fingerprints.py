@@ -5,8 +5,6 @@ another size. So a fingerprint depends only on contents, and installing the same
 their packages more strictly, with `contents.py`.
 """
 
-from __future__ import annotations
-
 import csv
 import hashlib
 import os

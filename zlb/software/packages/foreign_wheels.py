@@ -3,8 +3,6 @@
 Each entry is a sealed directory, whose modification time is that of its last use.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

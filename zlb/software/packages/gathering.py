@@ -10,8 +10,6 @@ A peer *lends* the packages of its own environment: their trees have symbolic li
 change them at any time, so each run compares them again.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

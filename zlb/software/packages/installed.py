@@ -4,8 +4,6 @@ The submitter lists its packages with this, and each machine compares its own. `
 import than all of this takes to run.
 """
 
-from __future__ import annotations
-
 import csv
 import hashlib
 import json

@@ -5,8 +5,6 @@ same result anywhere. Files that no `RECORD` lists are grouped by their top-leve
 file that was added to a package, or all of a package from `setup.py install`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Container, Iterator, Sequence

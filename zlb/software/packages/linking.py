@@ -4,8 +4,6 @@ Environments share the files. They are writable all the same, because a copy tha
 each run compares the environment with its *seal*, a digest of the names, sizes and times of its files.
 """
 
-from __future__ import annotations
-
 import csv
 import marshal
 import os

@@ -5,8 +5,6 @@ platform. An installation does not record its index, so the submitter first down
 only if that has the installed files is the index's package the user's, and not a namesake.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """The first line of an installed script, which names its environment. Workers import this too."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -4,8 +4,6 @@ Leaving the package out would not do: items would import the machine's own versi
 A package's *entrances* are the names of the files through which it is used, as in `contents.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The cache of input files of releases before 0.6.0. The store has replaced it, so nothing would evict from it."""
 
-from __future__ import annotations
-
 import shutil
 
 from zlb.drivers.system.directories import locate_cache_directory

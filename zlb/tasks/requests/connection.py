@@ -7,8 +7,6 @@ Unpacking a long list takes seconds, in which that thread would answer no other 
 thread `zlb-results` unpacks those, and passes them back. All callbacks therefore run in `zlb-requests`.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import math

@@ -1,7 +1,5 @@
 """Turns a request into an ordinary call, for a local grid or an engine. Its data obeys the same rules as on peers."""
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Packs the arguments and outcomes of requests as plain data. No end ever unpickles them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 The peer unpickles nothing, so both functions return bytes. `workers.py` reads them.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from importlib import import_module

@@ -4,8 +4,6 @@ Each worker is a `WorkerGroup` of its own in the peer's pool, so a request never
 All state here belongs to the reactor's thread: the pool's callbacks only pass steps to it.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import pickle

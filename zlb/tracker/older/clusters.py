@@ -1,7 +1,5 @@
 """Reads what earlier releases have recorded about clusters of trackers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The files that travel with a call's result, and the container into which its worker writes them."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Sequence
 from enum import IntEnum

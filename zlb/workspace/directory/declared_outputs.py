@@ -3,8 +3,6 @@
 Existing outputs are not sent: that would cost a transfer, and programs such as `xz` refuse to overwrite them.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Fails the calls that have neither a project nor declared outputs, and leave a file which zlb would discard."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -10,8 +10,6 @@ that are worth a look. Where it cannot, the whole tree is scanned, which gives t
 Files are never rewritten in place, because an output may have been linked elsewhere. Links are never followed.
 """
 
-from __future__ import annotations
-
 import errno
 import marshal
 import os

@@ -4,8 +4,6 @@ Git searches the parents of the working directory. If the store lies in a reposi
 dotfiles, `git reset --hard` would act on that one, and `git apply` would skip its patch and exit with 0.
 """
 
-from __future__ import annotations
-
 import os
 
 CEILINGS_VARIABLE = "GIT_CEILING_DIRECTORIES"

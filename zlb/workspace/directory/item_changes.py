@@ -1,7 +1,5 @@
 """Turns the survey of a project's copy into rows of outputs. Both kinds of copy give the same rows."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Collection, Iterator

@@ -4,8 +4,6 @@ Usually the peer has nothing at that path, so any file there is a call's, whatev
 its own there, searching them would be slow and prove nothing, and Python's audit events tell instead.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping

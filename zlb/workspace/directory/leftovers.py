@@ -1,7 +1,5 @@
 """In a worker's parent: removes what the worker has left outside its directory. Workers are killed, so they cannot."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

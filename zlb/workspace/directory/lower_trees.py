@@ -8,8 +8,6 @@ tree it is too slow for short items, which then rely on the sentinel: a file tha
 (`sentinels.py`).
 """
 
-from __future__ import annotations
-
 import itertools
 import marshal
 import os

@@ -1,7 +1,5 @@
 """Finds the paths and programs that a Python call mentions: in its arguments, its commands and its exceptions."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -9,8 +9,6 @@ So relative paths and links work as they do at home, and an absolute path only n
 tree. An overlay is mounted at TOP, and its parts are then mounted at the submitter's paths too.
 """
 
-from __future__ import annotations
-
 import os
 import posixpath
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ from writing there. Removing a mount point would end the overlays on it, even th
 So each worker puts a token into it, and whoever removes the last token can remove the directories (`leftovers.py`).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -9,8 +9,6 @@ So a worker saves numba's files together with their *basis*: the versions of all
 installed packages. Later items get them like files of their own, as long as that basis holds.
 """
 
-from __future__ import annotations
-
 import marshal
 import os
 import re

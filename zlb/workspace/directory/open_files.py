@@ -9,8 +9,6 @@ After a call, the copy is restored, so the descriptor leads to a file that is go
 Only Linux lists the descriptors of a process. The methods raise `OSError`.
 """
 
-from __future__ import annotations
-
 import gc
 import io
 import os

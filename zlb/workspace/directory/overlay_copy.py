@@ -5,8 +5,6 @@ be altered while nothing is mounted. So an item that changes nothing leaves the 
 costs an unmount and a mount.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """Shows the parts of a mirrored overlay at the submitter's paths, by bind mounts. See `mirror.py`."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

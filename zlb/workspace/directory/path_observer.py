@@ -7,8 +7,6 @@ thread of the call. For a path in the copy, the system or the Python environment
 Compiled code raises no events. So the paths that a call mentions or probes are looked at before and after it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -8,8 +8,6 @@ Root, or a call that uses chmod, can write to a shared file anyway, and may even
 such a file: the store verifies its entries, and a project's pool compares a file whose ctime it has not caused itself.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

@@ -1,7 +1,5 @@
 """The private copy that works everywhere: a tree for each worker, which is repaired after each call."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Sequence

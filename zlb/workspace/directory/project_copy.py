@@ -1,7 +1,5 @@
 """Chooses a worker's kind of copy for a project, and maps the project's paths and links to it."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 import re

@@ -10,8 +10,6 @@
 Nothing here is flushed to the disk, so PROJECT depends on the machine's boot too.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import time

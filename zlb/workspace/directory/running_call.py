@@ -15,8 +15,6 @@ the user's file, or be added to it? Only the way in which the call has opened th
 from the interpreter's audit events, which arrive in any thread of the call, and from a command's redirections.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

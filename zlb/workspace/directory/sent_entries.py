@@ -1,7 +1,5 @@
 """Turns the rows of a manifest into the entries of a tree: checks their names, and decides which files are shared."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -10,8 +10,6 @@ an empty file beside the tree that a cleaner removes first:
 A hard link has the birth time of its original, which may be older. `FilePlacer.has_lost_original` covers those.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

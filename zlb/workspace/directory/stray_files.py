@@ -3,8 +3,6 @@
 On the submitter's machine such a path is the user's directory. On a peer it is the run's, which is deleted with it.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -3,8 +3,6 @@
 The tree is given the translated text in place of the sent one, so it sees no change in a script that an item only runs.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import stat

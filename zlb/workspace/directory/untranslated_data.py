@@ -3,8 +3,6 @@
 The item's arguments were translated, but data must stay as it is. So `grep {} done.txt` finds nothing, and succeeds.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

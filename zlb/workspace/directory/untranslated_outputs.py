@@ -4,8 +4,6 @@ In a text, zlb puts the user's path in its place, as in the item's stdout. A nam
 cannot be corrected, so the item fails.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import stat

@@ -6,8 +6,6 @@ differs afterwards is what it wrote. The same holds on the submitter's own machi
 everywhere. A project is common files with a root, and all its changes are outputs.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

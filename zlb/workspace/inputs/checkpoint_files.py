@@ -3,8 +3,6 @@
 A project includes none of them. A directory that the user sends lacks only those that a map has open.
 """
 
-from __future__ import annotations
-
 import os
 import re
 

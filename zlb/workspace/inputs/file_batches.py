@@ -7,8 +7,6 @@ A program may change a small file right after `submit`. So a batch is a copy, in
 digest is remembered under its files' signatures, and a later snapshot pins it without reading them.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

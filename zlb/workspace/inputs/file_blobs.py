@@ -1,7 +1,5 @@
 """Blobs that are large files of the user's. They are neither copied nor held in memory, but read as they are sent."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -5,8 +5,6 @@ they are sent once per machine like any other data, and `directory/work_director
 are read at `submit`. Large ones are read from where they are, piece by piece, and so must stay unchanged for a while.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """The files of a call that exist only as blobs, as on their way to a keeper and from it."""
 
-from __future__ import annotations
-
 from zlb.store.blobs import Blob
 from zlb.workspace.inputs.input_files import CallFiles
 from zlb.workspace.parts import ProjectParts

@@ -1,7 +1,5 @@
 """Says which entries of a sent directory volunteers do not get: those that a project would leave out."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path

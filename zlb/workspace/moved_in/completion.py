@@ -3,8 +3,6 @@
 A *spare* is the kept copy of a user's file that an item has moved or removed: see this package's `__init__.py`.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections import defaultdict

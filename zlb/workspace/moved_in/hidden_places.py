@@ -5,8 +5,6 @@ for a file from the submitter's home. Any directory that zlb chose by itself cou
 All paths here are real ones.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

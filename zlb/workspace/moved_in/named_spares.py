@@ -1,7 +1,5 @@
 """Warns at submission if an item or an argument is another run's spare, as after a listing of a whole inbox."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

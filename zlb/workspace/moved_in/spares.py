@@ -5,8 +5,6 @@ A *name* is relative to `MoveWatch.tree`.
 A *spare* is the kept copy of a user's file that an item has moved or removed: see this package's `__init__.py`.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

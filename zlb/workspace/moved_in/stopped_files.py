@@ -1,7 +1,5 @@
 """Keeps for some days the files that a stopped item may have moved in by a path that zlb does not know."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Notes the outside paths that an item names, before it can move them. Most items move none, so this must be cheap."""
 
-from __future__ import annotations
-
 import glob
 import json
 import os

@@ -1,7 +1,5 @@
 """Finds the backups that releases up to 0.6.0 have kept in the cache directory, in a folder for each program."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

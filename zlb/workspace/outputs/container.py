@@ -4,8 +4,6 @@ Its parts (`store/buffers.py`) are the results, one for each row of the manifest
 from another machine, and is checked like any other input.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Iterator

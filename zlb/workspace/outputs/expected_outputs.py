@@ -1,7 +1,5 @@
 """Warns of an output pattern that no successful call has written a file for, and finds the files that several have."""
 
-from __future__ import annotations
-
 import glob
 import os
 import stat

@@ -8,8 +8,6 @@ That would lose what the user or another call has written since the submission. 
 the call's version is stored beside it, and the call fails. Its other files arrive all the same.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterable, Sequence

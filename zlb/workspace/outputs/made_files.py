@@ -1,7 +1,5 @@
 """Chooses the outputs that stay in the store of the peer that has made them, so that a next stage uploads nothing."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Writes the temporary files in which outputs arrive, with the permissions that they are to have."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections import Counter

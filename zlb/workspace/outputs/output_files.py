@@ -1,7 +1,5 @@
 """Lists and digests the files in a call's results."""
 
-from __future__ import annotations
-
 import stat
 from itertools import chain
 from pathlib import Path

@@ -12,8 +12,6 @@ from its start. So each step looks at what is there now, and changes nothing if 
 An entry whose place is taken by something that must stay is stored beside that, with a suffix, and is a conflict.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import stat

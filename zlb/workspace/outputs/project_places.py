@@ -1,7 +1,5 @@
 """Finds where in the user's project the changes of one item belong, and which of them must not arrive."""
 
-from __future__ import annotations
-
 import os
 import stat
 import unicodedata

@@ -21,8 +21,6 @@ Two cases have rules of their own:
   file was delivered and flushed. If the delivery fails, the spare stays, and the user is told where it is.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import time

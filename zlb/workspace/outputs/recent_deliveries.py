@@ -1,7 +1,5 @@
 """Remembers which versions of the user's files this process has delivered, to tell them from the user's own edits."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

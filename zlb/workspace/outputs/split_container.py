@@ -5,8 +5,6 @@ container's start tells which is where. A worker links its outputs to those name
 user's directory. In between, the container is one stream of bytes.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from bisect import bisect_right

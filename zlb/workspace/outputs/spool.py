@@ -3,8 +3,6 @@
 Such data travels like an output file, and the result holds only its name: see `directory/running_call.py`. The name is
 the data's digest, so the answers of two machines can be compared, and no peer can replace another's data."""
 
-from __future__ import annotations
-
 import os
 import re
 import tempfile

@@ -1,7 +1,5 @@
 """The record of the output files that a call has delivered. `receiver.py` writes them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -1,7 +1,5 @@
 """Gives the files of `--send`, `files=` and `zlb.File` their places in a project's copy."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 from collections.abc import Iterable, Mapping

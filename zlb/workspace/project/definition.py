@@ -1,7 +1,5 @@
 """`zlb.Project`, and the directories that can be one."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping

@@ -5,8 +5,6 @@ the next call ends, so a loop of `submit`s would never again get by without one.
 such a loop runs. That changes when files arrive, but a call still gets exactly what the project has.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

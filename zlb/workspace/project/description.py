@@ -1,7 +1,5 @@
 """Tells the user what a project sends, and what it does not."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from zlb.core import humanize

@@ -1,7 +1,5 @@
 """Reads `.zlbignore` files, which have the syntax of `.gitignore`. Importing pathspec is slow, so this loads late."""
 
-from __future__ import annotations
-
 import os
 import re
 import unicodedata

@@ -3,8 +3,6 @@
 A wildcard or an ignored directory does not count, because those often cover results, such as `*.csv` or `out/`.
 """
 
-from __future__ import annotations
-
 import os
 
 IGNORE_FILE = ".zlbignore"

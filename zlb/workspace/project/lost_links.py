@@ -1,7 +1,5 @@
 """Warns of a project's symbolic links whose targets are not sent: they lie outside, or were left out."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

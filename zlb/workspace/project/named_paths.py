@@ -1,7 +1,5 @@
 """Finds the files that work names, and that its copy of the project lacks or has in an older version."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

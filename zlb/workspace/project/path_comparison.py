@@ -6,8 +6,6 @@ The facts arrive after the call has ended. On a shared disk, other calls or the 
 so a difference does not count if the directory may be shared and the path has changed since the access.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterable, Mapping, Sequence

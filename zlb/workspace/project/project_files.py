@@ -6,8 +6,6 @@ writes through a memory map, so a scan expires, and each `map` makes its own. Wi
 a network disk, which other hosts may write to, every `submit` scans.
 """
 
-from __future__ import annotations
-
 import os
 import time
 import zlib

@@ -1,7 +1,5 @@
 """Lists what a project has now, and what is left out of it. Only the ignore files are read."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

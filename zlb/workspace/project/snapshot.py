@@ -1,7 +1,5 @@
 """Turns a scan into the manifest and the blobs in which a project travels."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Finds the other paths by which a project's parts are reached on this machine, as when `../raw` is a link."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from pathlib import PurePath

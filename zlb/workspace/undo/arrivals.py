@@ -1,7 +1,5 @@
 """Makes room for results that arrive from other machines. Their size is known, so nothing is dropped in advance."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import suppress
 from functools import cached_property

@@ -10,8 +10,6 @@ A file with other hard links can still be written to through these, so a small o
 What a step does depends on what the earlier ones have left, so each has its own write. `flusher.py` flushes them later.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

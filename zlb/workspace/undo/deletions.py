@@ -1,7 +1,5 @@
 """What a delivery has written may be the last copy of what it has deleted, so the deleted files come back first."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 

@@ -5,8 +5,6 @@ file, written by compiled code, so it must not block undoing. But an input that 
 these copies never expire, unlike the versions in a record.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 

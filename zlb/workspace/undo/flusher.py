@@ -4,8 +4,6 @@ A flush per step would dominate the delivery of small files, so undoing compares
 result. The price is that a power failure during a run can lose the record of the last second.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """For a workflow engine, which deletes a job's old outputs before it runs, and touches the new ones afterwards."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Mapping

@@ -7,8 +7,6 @@ one that a crash has torn is skipped, and does not spoil the next. A step is kno
 Whoever writes holds a lock on that file. It is flushed in batches: by `flusher.py`, and before results are committed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

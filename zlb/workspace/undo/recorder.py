@@ -1,7 +1,5 @@
 """One process's hold on the record of one job. Nothing is created before the first change."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -3,8 +3,6 @@
 A dry run follows the same code, but only notes what each path would have.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

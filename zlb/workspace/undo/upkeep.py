@@ -1,7 +1,5 @@
 """Measures the kept versions, and drops them when they have expired or their disk is full."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

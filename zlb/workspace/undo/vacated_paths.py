@@ -1,7 +1,5 @@
 """A job ruins `notes.txt`, and the user deletes it. Undoing then restores it, because that overwrites nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 

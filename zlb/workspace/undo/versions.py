@@ -1,7 +1,5 @@
 """Describes what is at a path, and names and copies former versions."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

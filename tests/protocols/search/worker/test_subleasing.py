@@ -1,7 +1,5 @@
 """Passing leases on: each promise of subleasing.py is one test, in a worker as peers have it."""
 
-from __future__ import annotations
-
 from typing import TypeVar
 
 import pytest

@@ -1,7 +1,5 @@
 """The end of passing work on: cheats are dismissed, jobs end, parents vanish, and nobody works for itself."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """The worker's duties, one test per sentence of docs/protocol.md (section in the name) and of its own promises."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

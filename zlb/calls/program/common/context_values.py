@@ -4,8 +4,6 @@
 attribute. Its value is that of the thread which submits.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator, Mapping
 from contextvars import ContextVar, Token

@@ -1,7 +1,5 @@
 """Runs code around the import of a module. `import zlb` loads this file, so it must import next to nothing."""
 
-from __future__ import annotations
-
 import gc
 import sys
 

@@ -3,8 +3,6 @@
 The submitter finds its changes by comparing with these records, and a worker finds where its own import differs.
 """
 
-from __future__ import annotations
-
 import sys
 import traceback
 import weakref

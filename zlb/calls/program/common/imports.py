@@ -5,8 +5,6 @@ package, would win over the copy that was sent. And on the submitter's machine, 
 program imported it. So this finder goes before all others.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence

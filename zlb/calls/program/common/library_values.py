@@ -3,8 +3,6 @@
 Those hold addresses, padding, or the history of how the value was built. To support another type, add it here.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from typing import Any

@@ -5,8 +5,6 @@ whose import finished first. Wherever else the object occurs it counts only as a
 shows in one place, and equal summaries also mean that the same objects are shared.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import sys

@@ -4,8 +4,6 @@ Where possible the worker's own object takes on the submitter's state, because o
 may hold it too. The same serves objects that a script's function shares with a module: see `SharedObjects`.
 """
 
-from __future__ import annotations
-
 import builtins
 import sys
 from collections import Counter, OrderedDict, defaultdict

@@ -4,8 +4,6 @@ Only values that differ from a library's defaults are sent, so a worker imports 
 support another library, add it to `_LIBRARIES`. Values must be of built-in types, as a worker may lack the library.
 """
 
-from __future__ import annotations
-
 import pickle
 import sys
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The submitter makes an offer where it cannot know that: see `submitter/module_st
 with a trailer.
 """
 
-from __future__ import annotations
-
 import marshal
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 `get_option` is too slow for every `submit`, so this looks at the tables of `pandas._config.config`.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache, reduce
 from operator import getitem
 from types import NoneType

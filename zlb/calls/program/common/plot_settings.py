@@ -1,7 +1,5 @@
 """Carries matplotlib's `rcParams` from the submitter to workers, which apply them only once they import matplotlib."""
 
-from __future__ import annotations
-
 import pickle
 import sys
 from collections.abc import Mapping

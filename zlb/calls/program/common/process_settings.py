@@ -1,7 +1,5 @@
 """What `submitter/program_tracker.py` captures of a process, and `worker/program.py` applies."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

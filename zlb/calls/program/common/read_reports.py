@@ -4,8 +4,6 @@ A call may build a path from its item, as in `open(f"data/{name}.csv")`, which n
 events do. Compiled code and other processes raise none, so their reads stay unknown.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -5,8 +5,6 @@ report is a notice with the words `REPORT_MARK`, the grid's address, and `name=d
 variable's name begins with `$`, and an imported file's with `@`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator

@@ -9,8 +9,6 @@ large table. Few calls change this state, so a worker keeps the function and che
   checked only as often as `CHECK_TIME_SHARE` allows.
 """
 
-from __future__ import annotations
-
 import gc
 import io
 import operator

@@ -3,8 +3,6 @@
 The program need not have imported them: a call may load a plug-in, or a class that a configuration file names.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

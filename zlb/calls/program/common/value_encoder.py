@@ -5,8 +5,6 @@ with addresses and padding. So values are walked instead. Subclasses say what co
 compares processes, and `submitter/digests.py` compares runs. Checkpoints hold these digests, so they must not change.
 """
 
-from __future__ import annotations
-
 import copyreg
 import io
 import marshal

@@ -4,8 +4,6 @@ Other filters only decide what is printed. The filters apply while calls run, an
 the program has often imported those before it set a filter.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import warnings

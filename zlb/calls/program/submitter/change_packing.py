@@ -10,8 +10,6 @@ The bytes of a change are its pickle, and then up to three trailers, which `pick
 earlier changes, an `Offer`, and `IN_PLACE`. `worker/module_changes.py` applies them.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress

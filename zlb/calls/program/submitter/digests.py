@@ -4,8 +4,6 @@ A pickle only names the functions of the program's own modules, whose code may h
 functions and classes count by their code and by the globals that they can reach. Installed libraries count by name.
 """
 
-from __future__ import annotations
-
 import builtins
 import os
 import sys

@@ -3,8 +3,6 @@
 What calls can reach is found by the walk that checkpoints use. It runs only once there is a doubt or a change.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import threading

@@ -6,8 +6,6 @@ import, such as a device, and is meant. So it does for a number, text or path th
 may be a lost setting, and the calls fail. In doubt the answer is yes, which matters only where values differ.
 """
 
-from __future__ import annotations
-
 import ast
 import sys
 from collections.abc import Container, Iterable, Iterator

@@ -3,8 +3,6 @@
 The exceptions are `LANG` in a program with volunteers, whose results are compared, and `TZ` in any other.
 """
 
-from __future__ import annotations
-
 import marshal
 import os
 from collections.abc import Iterable, Mapping

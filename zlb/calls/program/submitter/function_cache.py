@@ -4,8 +4,6 @@ A call must see the globals and closure variables as they were at `submit`. So a
 refers to nothing mutable, and still refers to the same objects.
 """
 
-from __future__ import annotations
-
 import operator
 import sys
 from collections.abc import Callable, Mapping

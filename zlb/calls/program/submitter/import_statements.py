@@ -4,8 +4,6 @@ The answers only choose between two values of a variable that differ. Where they
 never decide what a volunteer gets.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

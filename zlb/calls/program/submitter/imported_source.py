@@ -1,7 +1,5 @@
 """Finds the code that this process ran when it imported a module, although the file may have been edited since."""
 
-from __future__ import annotations
-
 import dis
 import marshal
 import os

@@ -5,8 +5,6 @@ That matters once the present file is taken for the code of the calls: by a chec
 program has now imported it too. Then new workers are needed.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from contextlib import suppress

@@ -34,8 +34,6 @@ watched module imports it. `ModuleWatcher.watch` finds those modules, and `captu
 4. `change_packing.py` pickles the changes and the released offers.
 """
 
-from __future__ import annotations
-
 import marshal
 import operator
 import sys

@@ -4,8 +4,6 @@ A worker's copy of the project is updated in place. But a call may have cached w
 a connection to it. So such a change begins a new revision: see `worker/left_state.py`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Saves a script without modules of its own the import of `module_state.py`, and of all that it needs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from zlb.calls.program.common.module_variables import ModuleChanges, Place

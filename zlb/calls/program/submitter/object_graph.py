@@ -4,8 +4,6 @@ Comparing pickles costs microseconds for each value. But dicts, lists and instan
 coming to refer to other objects, and the garbage collector lists the references of thousands of them in one call.
 """
 
-from __future__ import annotations
-
 import gc
 import operator
 import re

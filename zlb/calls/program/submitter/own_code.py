@@ -1,7 +1,5 @@
 """Reads the program's own code: what it does apart from comments and line numbers, and what it refers to."""
 
-from __future__ import annotations
-
 import dis
 import sys
 from bisect import bisect_left

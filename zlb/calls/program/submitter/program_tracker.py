@@ -1,7 +1,5 @@
 """Captures the state of the submitter's program that its workers need. `worker/program.py` applies it."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import sys

@@ -4,8 +4,6 @@ A `config.py` with `API_KEY = os.getenv("API_KEY")` reads the key in every worke
 key fails the calls only if they can reach `API_KEY`, or something that the module makes from it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 

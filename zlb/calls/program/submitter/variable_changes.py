@@ -9,8 +9,6 @@ The *baseline* is the variable's summary from the end of its import, if zlb saw 
 (`common/module_digests.py`).
 """
 
-from __future__ import annotations
-
 import io
 import sys
 import time

@@ -16,8 +16,6 @@ their calls fail (`early_settings.py`). Where such a grid's calls stay on this m
 The worker's half is `common/offers.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from enum import Enum, auto
 from functools import cached_property

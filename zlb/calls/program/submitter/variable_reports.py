@@ -16,8 +16,6 @@ Each variable has a `Comparison` (`variable_changes.py`), called `known` here, a
   include changes that the program made before `import zlb`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from zlb.calls.program.common.import_records import import_records

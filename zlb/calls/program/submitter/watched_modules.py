@@ -7,8 +7,6 @@ is first needed, its variables are therefore compared with the record of its imp
 An object's *home* is the variable that holds it, to which all others only refer (`common/module_digests.py`).
 """
 
-from __future__ import annotations
-
 import ast
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Compares what the workers of one grid report with what this process has. See `common/reports.py`."""
 
-from __future__ import annotations
-
 import os
 from typing import NamedTuple, Protocol
 

@@ -18,8 +18,6 @@ Unlike Landlock, namespaces hide processes, limit the scratch space and end all 
 unprivileged user namespaces, which Docker's default profiles forbid and Ubuntu 24.04 restricts.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import re

@@ -10,8 +10,6 @@ The peer moves itself, because only a cgroup without processes can pass controll
 writable, as all are for root, belongs to somebody else and is left alone.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys

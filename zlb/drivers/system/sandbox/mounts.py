@@ -5,8 +5,6 @@ run code are mounted, never a whole prefix or checkout. Private directories that
 and so is whatever other accounts cannot read in the system's directories.
 """
 
-from __future__ import annotations
-
 import os
 import site
 import stat

@@ -1,7 +1,5 @@
 """Moves a large result from a confined worker's pipe into a file of the peer, without reading it into memory."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

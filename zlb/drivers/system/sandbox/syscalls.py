@@ -1,7 +1,5 @@
 """A seccomp filter, compiled by libseccomp, for the few system calls that namespaces do not contain."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import tempfile

@@ -1,7 +1,5 @@
 """Measures the scratch space of a sandbox from outside. `process_usage.py` measures its processes."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What all service managers share: a definition file, and commands that register it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """The worker's side on Linux and macOS."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

@@ -1,7 +1,5 @@
 """Starts, signals and talks to worker processes on Linux and macOS."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -1,7 +1,5 @@
 """The worker's side on Windows. `windows_parent.py` explains the pipes."""
 
-from __future__ import annotations
-
 import _winapi
 import msvcrt
 import os

@@ -5,8 +5,6 @@ bell after writing, a thread sends the requests, and interrupts travel through a
 never read for it, which would lose the order of replies and output. A running call's output is found by polling.
 """
 
-from __future__ import annotations
-
 import _winapi
 import msvcrt
 import os

@@ -1,7 +1,5 @@
 """The functions of a C compiler's runtime that LLVM calls in WebAssembly, as IR. There is no linker to add them."""
 
-from __future__ import annotations
-
 import re
 
 from zlb.kernels.functions.compiler.values import WORD_MAX

@@ -8,8 +8,6 @@ LLVM's relocatable object is a valid module as it is, so no linker is needed. Th
     …          the frame and its buffers
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 Each argument has its exact interval or set of characters, so the kernel needs fewer checks for overflow.
 """
 
-from __future__ import annotations
-
 from zlb.kernels.candidates import Candidates, MaskWords, RangeTuples
 from zlb.kernels.functions.compiler import division, integers
 from zlb.kernels.functions.compiler.flow import Flow

@@ -12,8 +12,6 @@ A value that LLVM may treat as poison would differ between targets, and get an h
 counts only if its result is certainly used: not in an arm of `select`, and not if it was moved before its branch.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

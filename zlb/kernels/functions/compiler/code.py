@@ -3,8 +3,6 @@
 llvmlite's builder takes several times as long, and a kernel is translated about ten times before it is compiled.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from enum import Enum, auto

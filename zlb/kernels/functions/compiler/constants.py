@@ -1,7 +1,5 @@
 """The user's globals as values. A table is passed by its address, so the code does not contain its items."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import chain
 from types import ModuleType

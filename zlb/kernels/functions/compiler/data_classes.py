@@ -1,7 +1,5 @@
 """The methods that `dataclasses` generates, which have no source, and `asdict`."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 from collections.abc import Sequence

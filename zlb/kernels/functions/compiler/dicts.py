@@ -1,7 +1,5 @@
 """The operations of dicts whose keys are constant strings. `library.look_up` searches other global dicts as tables."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 

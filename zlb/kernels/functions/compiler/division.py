@@ -4,8 +4,6 @@ LLVM divides 128 bits by calling `__udivti3`, which is not linked: the process w
 one bit at a time, which is slower than Python. So this module does long division, with digits of one word.
 """
 
-from __future__ import annotations
-
 import re
 from functools import partial
 

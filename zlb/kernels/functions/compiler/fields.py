@@ -8,8 +8,6 @@ A global's fields are constants, unless they are private: see `stores.py`. `lift
 that the kernel has made, so that nothing takes it for a constant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Floats. LLVM's arithmetic rounds as Python's does; other functions are those of the C library that Python uses."""
 
-from __future__ import annotations
-
 import ctypes
 import math
 import platform

@@ -12,8 +12,6 @@ constant, and translates what follows that `yield`:
 A loop's first whole iteration is translated before the loop itself, so a body that always yields needs no loop.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ They follow the rules of `stores.py`. `lift` gives a list with a private item th
 takes it for a constant. Its length is a constant, because a change of that gives up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Python's integers, in as many words as their intervals need. These functions ignore the operands' kinds."""
 
-from __future__ import annotations
-
 import operator
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Finds the translations of functions, methods and attributes, and has those that need no module of their own."""
 
-from __future__ import annotations
-
 import functools
 import random
 from collections.abc import Callable, Mapping, Sequence

@@ -4,8 +4,6 @@ Most generators are consumed where they are made, and their body is translated a
 `Instance` instead. `generators.py` translates its body anew wherever the next item is wanted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ Each call is translated with its own types, so a test of a type costs nothing. `
 its own exception. An intrinsic translates each function that has no body.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from typing import Any

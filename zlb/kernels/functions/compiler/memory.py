@@ -1,7 +1,5 @@
 """Lists and arrays that a kernel makes. They lie in an arena that is emptied for each integer, so nothing leaks."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

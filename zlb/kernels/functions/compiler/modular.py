@@ -5,8 +5,6 @@ remainder then takes two more products. This is algorithm 4 of Möller and Granl
 integers", with the whole modulus as one digit.
 """
 
-from __future__ import annotations
-
 from zlb.kernels.functions.compiler import division, integers, library
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.registry import translates

@@ -1,7 +1,5 @@
 """Operators on numbers of Python and NumPy. The installed NumPy is asked for the class of each result."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable
 from dataclasses import replace

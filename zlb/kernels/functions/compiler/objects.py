@@ -1,7 +1,5 @@
 """Attributes and methods, of the user's objects and of those that a kernel makes. `fields.py` keeps their values."""
 
-from __future__ import annotations
-
 import inspect
 from collections import namedtuple
 from functools import partial

@@ -1,7 +1,5 @@
 """What an operator means for each pair of types. None of these functions takes a union: see `Flow.dispatch`."""
 
-from __future__ import annotations
-
 import operator
 
 import numpy as np

@@ -1,7 +1,5 @@
 """What a search asks of the compiler. The same kernel and plan always give the same code."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

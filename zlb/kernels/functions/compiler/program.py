@@ -1,7 +1,5 @@
 """Translates a kernel until its types no longer change."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Sequence

@@ -10,8 +10,6 @@ That is exact only if an attempt has no effect. So it gives up if it changes a v
 not made itself. `library.Recursion` has the stack.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ A translation is either a function of a `library.py`, or an intrinsic: a functio
 arguments' values, and emits instructions. Both have a signature that accepts no more than the original's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import FunctionType
 from typing import Any

@@ -1,7 +1,5 @@
 """Names: which call a variable belongs to, and the globals of the function that is being translated."""
 
-from __future__ import annotations
-
 import ast
 import builtins
 from collections.abc import Callable, Hashable, Iterator

@@ -5,8 +5,6 @@ A routine's vectors have one word of many messages instead. So it transposes the
 stall unless LLVM has cleared the vectors' upper halves, as it does before a call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import Protocol

@@ -10,8 +10,6 @@ gives up, so Python performs it.
 Each step restarts the translation. `search.py` sees to what the user finds in a private field afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """The module `random` after a seed, in the Python that the compiler translates. It draws Python's numbers."""
 
-from __future__ import annotations
-
 import math
 import operator
 from typing import Any

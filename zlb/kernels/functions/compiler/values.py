@@ -4,8 +4,6 @@ Each type has a `kind`, which is its class in Python, and a `layout`, which list
 Two types of one `family` join to a third of it. All others join to a `Union`.
 """
 
-from __future__ import annotations
-
 import builtins
 import re
 import struct

@@ -16,8 +16,6 @@ time. Loads and stores limit the speed. So a round also computes the next round'
 still in registers, and a buffer holds these five words after the state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cache, lru_cache, partial
 

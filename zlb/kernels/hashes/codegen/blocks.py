@@ -5,8 +5,6 @@ loop, with their schedule in memory. Unrolled, 64 rounds of two streams would be
 instructions that a CPU caches, and run at half speed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from llvmlite import ir

@@ -5,8 +5,6 @@ of a block collects its bytes with rotations and masks. A word that is already i
 others into byte shuffles.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -9,8 +9,6 @@ With 2,000 digests, one word in 4,000 passes. Only those are looked up in a seco
 which leaves about one in a million for the host.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterator
 from functools import lru_cache

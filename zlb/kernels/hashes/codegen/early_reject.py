@@ -11,8 +11,6 @@ Samples are defined by a word of the real digest, which a rejected integer never
 uses the ordinary loop.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """Helpers to emit LLVM instructions: types, loops, loads and stores of words."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 

@@ -3,8 +3,6 @@
 The code becomes part of the user's compiled function, so `cache=True` works.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from llvmlite import ir

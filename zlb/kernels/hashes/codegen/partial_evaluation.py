@@ -14,8 +14,6 @@ Several streams of vectors are hashed at the same time, to hide latencies. A wor
 part if they all have the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 

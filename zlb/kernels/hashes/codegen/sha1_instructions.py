@@ -6,8 +6,6 @@ message (a quad), the first in its highest lane. The messages take turns, becaus
 The instructions that extend a schedule are not used: looking it up takes one xor for a quad, see `message_rows`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from llvmlite import ir

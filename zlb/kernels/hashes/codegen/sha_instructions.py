@@ -8,8 +8,6 @@ This module orders the instructions, because LLVM's own order spills the working
 allocates the registers: assembly would need a version for each message layout and calling convention.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Any, ClassVar

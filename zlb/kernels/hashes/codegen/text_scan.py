@@ -3,8 +3,6 @@
 With `bytes.count` and `bytes.find`, that takes longer than hashing the lines does.
 """
 
-from __future__ import annotations
-
 from functools import reduce
 
 from llvmlite import ir

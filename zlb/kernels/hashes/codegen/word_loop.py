@@ -13,8 +13,6 @@ the *tail* is the suffix with the first byte of the padding. All lengths are arg
 salt. As in the rest of this package, a "word" is a 32- or 64-bit number; the words of a list are "lines" here.
 """
 
-from __future__ import annotations
-
 from functools import partial, reduce
 
 from llvmlite import ir

@@ -8,8 +8,6 @@
 This module computes chains with `libraries`. `chain_code` emits them, for CPUs and devices alike.
 """
 
-from __future__ import annotations
-
 from binascii import hexlify
 from collections.abc import Iterable
 from functools import cache

@@ -1,7 +1,5 @@
 """Calls the compiled search loop, and returns the numbers that its records stand for."""
 
-from __future__ import annotations
-
 import re
 from array import array
 from collections.abc import Sequence

@@ -11,8 +11,6 @@ Verdicts are never stored on disk. Each process proves the code that it has load
 file, which takes a few milliseconds.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator, Sequence
 from weakref import WeakKeyDictionary

@@ -10,8 +10,6 @@ instructions are a fifth faster if other work shares the core. That differs betw
 so a single trial cannot choose. Instead each thread times the calls of its search.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -4,8 +4,6 @@ Trials measure the CPU time of their thread, which does not grow while other pro
 and the least time of each counts, so that a short disturbance does not decide.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Callable, Sequence

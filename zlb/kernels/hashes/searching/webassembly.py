@@ -4,8 +4,6 @@ LLVM's relocatable object is already a valid module, with its data at address 0.
 no linker is needed. `browsers/static/search.js` calls the module and reads its records, as `CompiledFinder` does here.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from functools import cached_property, lru_cache

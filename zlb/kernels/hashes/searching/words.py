@@ -3,8 +3,6 @@
 The compiler is imported only once a list has turned out to be long enough to gain from it.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from functools import lru_cache

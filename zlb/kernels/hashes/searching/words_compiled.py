@@ -1,7 +1,5 @@
 """Calls the compiled loops for word lists. Each must first pass a test, for the reasons in `loop_proof`."""
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import threading

@@ -3,8 +3,6 @@
 For a task without `batch`, each request is a batch of its own.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import Annotated

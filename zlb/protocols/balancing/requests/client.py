@@ -13,8 +13,6 @@ When a request's queue timeout passes, the client recalls it, and refuses it onl
 recall may come late, so the attempt also carries that time, on the peer's clock.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import Counter, OrderedDict

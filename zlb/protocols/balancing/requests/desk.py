@@ -1,7 +1,5 @@
 """A peer's exchange with its clients: offers, sessions, confirmations and replies."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Collection
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A client's records of its unfinished requests, and the lanes in which they wait for a replica."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import NamedTuple

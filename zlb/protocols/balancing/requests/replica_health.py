@@ -8,8 +8,6 @@ failed probe, other replicas must succeed twice as often before the next. One su
 everywhere, so they never let that gap grow far, and while all replicas are suspects, all are used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """What a client knows of the peers that may serve its requests, and why none does."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -5,8 +5,6 @@ differences: a request is referred instead of given away, it may share its run w
 timeout stops it once it has started.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterator

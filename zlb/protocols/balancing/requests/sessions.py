@@ -1,7 +1,5 @@
 """A peer's record of one client, by which it takes each attempt once and delivers each reply."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from zlb.protocols.balancing.requests.unconfirmed import Unconfirmed

@@ -5,8 +5,6 @@ a peer at which a request has to wait tells the peers that could serve it. Each 
 otherwise, and asks as soon as it has a free slot. A lost hint only leaves the stealing to the queue's periodic look.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from zlb.core.ids import NodeId

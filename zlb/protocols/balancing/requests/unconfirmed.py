@@ -4,8 +4,6 @@
 repeated only if it is old and cannot be in transit any more. The client's polls are the clock for both ends.
 """
 
-from __future__ import annotations
-
 from zlb.core.limits import BULK_STALL_NS, SECOND
 from zlb.protocols.balancing.outbox import split_into_batches
 from zlb.wire.request_messages import RequestReply, SentRequest

@@ -1,7 +1,5 @@
 """How many requests of one `Wanted` a client keeps at peers. The others wait in it for any replica."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from zlb.wire.request_messages import RequestsOffer

@@ -11,8 +11,6 @@ The driver obeys `StartWorker` and `CloseWorker`, and answers with `Imported` an
 are never used again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import NamedTuple

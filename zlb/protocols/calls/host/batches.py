@@ -13,8 +13,6 @@ in exactly one of their collections:
 whether a worker has begun. Each batch gets exactly one `BatchEnded`, unless its session is discarded.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec.structs import replace

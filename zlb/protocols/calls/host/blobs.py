@@ -17,8 +17,6 @@ The bytes are with the driver. It obeys orders in sequence, so a blob is PRESENT
 piece is emitted. If storing fails, the driver reports that when a batch needs the blob.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum, auto
 from functools import partial

@@ -19,8 +19,6 @@ A step has two halves. An `on_…` method passes its event to the part that owns
 session reserve room, start batches and send, because what one has freed may be what another waits for.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Iterable

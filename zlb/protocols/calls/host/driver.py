@@ -9,8 +9,6 @@ The core is pure, but calls need processes, files and keys. The driver has those
 The real driver is `calls/host/hosted_sessions.py`, and the simulator's is in `tests/sim_harness/calls.py`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from zlb.core.events import CallEvent

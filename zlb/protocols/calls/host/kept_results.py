@@ -11,8 +11,6 @@ on it has that blob like any other. Whatever goes wrong, the submitter sends the
 ```
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from zlb.core import limits

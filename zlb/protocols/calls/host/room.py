@@ -11,8 +11,6 @@ The `BlobCached` of an unclaimed file is held back, so the file is neither looke
 before slots, and all at once, so no two batches can wait for each other.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Container, Iterable
 from dataclasses import dataclass

@@ -17,8 +17,6 @@ Three rules span several parts, so the session applies them:
   send its bytes if the keeper cannot.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from msgspec.structs import replace

@@ -10,8 +10,6 @@ may leave two sessions for the same work. So `open` takes these steps:
 5. The new session opens, unless the peer has too many.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 

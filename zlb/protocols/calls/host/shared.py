@@ -4,8 +4,6 @@ A session knows neither the other sessions nor the `CallHost`. What it needs of 
 `HostContext`, each of whose parts owns one fact.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 from enum import Enum, auto

@@ -4,8 +4,6 @@ A message for each start would double the messages of short calls. So starts tra
 else after `LOOK_NS`, and a batch that has ended by then is never reported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from zlb.core.limits import MS

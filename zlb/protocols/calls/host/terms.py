@@ -5,8 +5,6 @@ for it and the peer grants it. A new one is a field of `SessionTerms` and a line
 know the outcome, `SessionTable` also puts it into the `RunOpened`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from zlb.core import limits

@@ -12,8 +12,6 @@ because that would leave half a file. So the copy may finish, unless it counts a
 A held result is in no checkpoint. If the coordinator fails meanwhile, the call is repeated as after any loss.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

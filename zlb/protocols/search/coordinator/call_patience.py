@@ -5,8 +5,6 @@ killed when the first returns leaves half a file, and one that is not has the ef
 calls for as long as it reports. A volunteer does not, because it could hold calls on purpose.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Collects what a coordinator has learned since its last checkpoint, in parts that fit the tracker's log."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from itertools import groupby, islice

@@ -8,8 +8,6 @@ A worker's first lease lasts 50 ms, or is one integer if its rate is unknown. Si
 third of its share of the remainder (*factoring*), so unequal machines finish together.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from zlb.core.config import CoordinatorConfig, Scheme

@@ -9,8 +9,6 @@ Unlike under a quorum, most integers may need only one worker. So a late lease g
 has searched for an earlier coordinator counts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 
 from zlb.core.ids import NodeId, Span, find_machine

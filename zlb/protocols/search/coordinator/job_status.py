@@ -1,7 +1,5 @@
 """Summarises a coordinator's job for dashboards."""
 
-from __future__ import annotations
-
 from zlb.core.limits import (
     COUNT_MAX,
     HIT_DIGEST_BYTES,

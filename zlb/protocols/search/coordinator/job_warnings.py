@@ -1,7 +1,5 @@
 """The warnings of a job on their way to its submitter: from workers through hubs, the coordinator and the trackers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from zlb.core.humanize import clip

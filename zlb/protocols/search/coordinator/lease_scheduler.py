@@ -6,8 +6,6 @@ Speculative execution would waste work on every wrong guess. So a lease is dupli
 an idle worker could have finished it 64 times. For named tasks, see `call_patience.py`.
 """
 
-from __future__ import annotations
-
 from statistics import median
 
 from zlb.core.config import CoordinatorConfig, Scheme

@@ -5,8 +5,6 @@ are two exceptions, in which it covers only the node: the coordinator's own mach
 carry the fingerprint of their dashboard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from zlb.core.config import CoordinatorConfig

@@ -1,7 +1,5 @@
 """Whether a coordinator offers its job now, and the adverts that say so."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec import Struct

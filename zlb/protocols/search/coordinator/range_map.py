@@ -4,8 +4,6 @@ The job's spans are laid end to end and cut into at most `MAP_CELLS` cells. Of a
 and the cells double in size whenever work passes the last one.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping

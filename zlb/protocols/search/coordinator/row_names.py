@@ -5,8 +5,6 @@ hub's whole lease. Trackers keep only so many rows, and a job with more has no c
 named up to a budget. After that, all that hubs report goes into common rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from zlb.core.ids import NodeId, Span

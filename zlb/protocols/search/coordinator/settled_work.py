@@ -4,8 +4,6 @@ That is not known of integers that the `Authorship` of earlier coordinators lack
 names of their authors are kept then. If one of those is caught, none of these integers can be believed.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable, Iterable, Sequence
 

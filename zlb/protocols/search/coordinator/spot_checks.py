@@ -12,8 +12,6 @@ A trusted hub may get a block of its own lease if subworkers had a part in that,
 another one. An author that searches its own integers again earns no trust by it.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

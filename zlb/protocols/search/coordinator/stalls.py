@@ -15,8 +15,6 @@ workers that were recalled get nothing until the heirs have had their turn. The 
 longest ago. If all are busy, the leases thus visit each in turn, and find the first that comes free.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec import Struct

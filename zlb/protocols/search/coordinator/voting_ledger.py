@@ -6,8 +6,6 @@
 ```
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 
 from zlb.core.config import CoordinatorConfig, Method

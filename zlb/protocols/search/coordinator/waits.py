@@ -1,7 +1,5 @@
 """Tells the user why a job makes no progress, and decides when waiting for a peer is hopeless."""
 
-from __future__ import annotations
-
 from zlb.core.events import JobWaits
 from zlb.core.ids import NodeId
 from zlb.core.limits import NO_PROGRESS_NS, SECOND

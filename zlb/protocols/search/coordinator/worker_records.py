@@ -1,7 +1,5 @@
 """What a coordinator knows of each worker of its job."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 

@@ -10,8 +10,6 @@ A certificate's pattern derives from the job, so the signer cannot choose a luck
 slow peers would report almost no shares. At trackers the requester signs, because a job may have had many coordinators.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable
 from contextlib import suppress

@@ -5,8 +5,6 @@ range has found about as many as chance allows; one that skipped a part has too 
 docs/reference/certificate.md.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left, bisect_right
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The rows of a certificate: who searched what, with shares as evidence. Memory grows with the number of subjobs."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Counts what peers have contributed, and splits a reward in whole units by it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import islice
 

@@ -9,8 +9,6 @@ Trust is local to a coordinator. Shared reputations would have to be trusted in 
 A new peer has 0.05, and 0.95 after 60 correct results. Below 0.02 a peer is excluded from later jobs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from math import exp, lgamma, log, log1p

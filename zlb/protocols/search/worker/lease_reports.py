@@ -1,7 +1,5 @@
 """Reports a worker's progress, and resends each report until the coordinator has made it durable."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

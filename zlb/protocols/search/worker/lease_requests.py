@@ -9,8 +9,6 @@ faster slot (`HeldJob.width`): it claims fewer, and divides the busy time in its
 then grants it few, large leases. The price is that a lease's samples are spread over more subworkers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 

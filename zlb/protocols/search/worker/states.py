@@ -5,8 +5,6 @@ fails in tests and in the simulator, and is ignored in production, where the pee
 from the network in any order, so one that its table does not list leaves the state unchanged.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum, auto
 from typing import ClassVar, Literal
 

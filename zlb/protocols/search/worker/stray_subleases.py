@@ -7,8 +7,6 @@ The calls may also go back up, and return under another lease. If they go to ano
 no result waits for it: it may be healthy, and halting it would leave half a file.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from zlb.core.ids import LeaseId, NodeId

@@ -10,8 +10,6 @@ One peer may serve a thousand subworkers, so no message may cause a pass over th
 messages: totals are kept up to date, and subleases last longer the more slots there are.
 """
 
-from __future__ import annotations
-
 import random
 from collections import OrderedDict
 from collections.abc import Iterator

@@ -12,8 +12,6 @@ also be for an earlier process of ours: then it goes up as an orphaned result.
 A peer that rests searches nothing, but still passes leases on: volunteers behind NAT may have no other link.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterator, Mapping, Sequence

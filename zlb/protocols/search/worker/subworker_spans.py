@@ -1,7 +1,5 @@
 """Remembers which subworker searched which orphaned results until they are reported. A `Piece` names its own author."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from operator import itemgetter
 

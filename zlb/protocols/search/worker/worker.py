@@ -17,8 +17,6 @@ Invariants:
 * Each job has at most one unanswered request, and only its answer can add leases.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import OrderedDict

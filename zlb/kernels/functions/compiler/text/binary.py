@@ -1,7 +1,5 @@
 """Bytes from and to strings and integers: encodings, `hex`, `to_bytes`, `from_bytes` and `struct`."""
 
-from __future__ import annotations
-
 import re
 import struct
 import sys

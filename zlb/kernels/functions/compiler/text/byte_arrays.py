@@ -3,8 +3,6 @@
 Most of their operations are in `library.py`.
 """
 
-from __future__ import annotations
-
 from zlb.kernels.functions.compiler import fields
 from zlb.kernels.functions.compiler.flow import Flow
 from zlb.kernels.functions.compiler.registry import translates

@@ -4,8 +4,6 @@ An intrinsic of `codings.py` translates each that has no body. A function that P
 by its name, so that a program's substitute is noticed.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import sys

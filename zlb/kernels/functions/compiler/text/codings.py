@@ -1,7 +1,5 @@
 """The steps of `coding_library.py` that move bits and replace bytes. They work on whole words, without a loop."""
 
-from __future__ import annotations
-
 from itertools import groupby
 
 from zlb.kernels.functions.compiler.flow import Flow

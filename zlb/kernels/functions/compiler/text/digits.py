@@ -1,7 +1,5 @@
 """Integers as digits, and back. Each word has four digits, which are converted together."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """`str`, `format`, f-strings, `%` and `str.format`, for integers and text. The templates are constants."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial, reduce

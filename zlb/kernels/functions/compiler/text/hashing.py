@@ -1,7 +1,5 @@
 """The digest of a text: its padding, and a call of a routine for each block. Constant blocks are hashed at once."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """`sorted` of a string, and sets of characters or small integers. Neither needs memory or a loop."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from zlb.kernels.functions.compiler import integers, memory, numbers

@@ -4,8 +4,6 @@ A set begins as a `SmallSet`, which needs no memory. If one does not suffice, th
 outgrown its room, and the next code has listed sets at the sites of all small ones. Neither kind can be iterated.
 """
 
-from __future__ import annotations
-
 from zlb.kernels.functions.compiler import fields
 from zlb.kernels.functions.compiler.code import TRUE, Cause
 from zlb.kernels.functions.compiler.flow import ROOM_MIN, Flow

@@ -4,8 +4,6 @@ A template is a constant, or a text that was joined from constants and from piec
 as the digits that an earlier `replace` has put in.
 """
 
-from __future__ import annotations
-
 from functools import partial, reduce
 
 from zlb.kernels.functions.compiler import integers, numbers

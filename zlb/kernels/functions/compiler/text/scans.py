@@ -1,7 +1,5 @@
 """Searches in a text, and classes of characters. Each compares all places at once, without a loop."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

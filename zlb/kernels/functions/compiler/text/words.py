@@ -3,8 +3,6 @@
 Nothing here branches or touches memory. Operations on literals are folded, so a constant prefix emits no code.
 """
 
-from __future__ import annotations
-
 import operator
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence

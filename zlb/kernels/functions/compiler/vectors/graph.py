@@ -1,7 +1,5 @@
 """The control flow of a function: the order of its basic blocks, its loops and its dominator tree."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from zlb.kernels.functions.compiler.vectors.instructions import Function

@@ -1,7 +1,5 @@
 """The instructions that the compiler emits, parsed for the passes that rewrite them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

@@ -11,8 +11,6 @@ A lane may have an integer that never ends, although the search wants only an ea
 have a budget. When that is spent, its unfinished lanes give up.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

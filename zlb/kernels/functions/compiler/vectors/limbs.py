@@ -4,8 +4,6 @@ It covers what is done with a digest as a number: masks, shifts by a constant, c
 wide sums or products stays scalar.
 """
 
-from __future__ import annotations
-
 from zlb.kernels.functions.compiler.vectors.instructions import Function, Instruction, NoLanes, Operand
 
 ONES = 2**32 - 1

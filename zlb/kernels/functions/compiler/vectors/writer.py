@@ -1,7 +1,5 @@
 """Writes vector instructions: most have the form of the scalar one, and the rest loop over the lanes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 
