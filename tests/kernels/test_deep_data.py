@@ -5,7 +5,7 @@ import sys
 import pytest
 
 import zlb
-from zlb.kernels.variable_digests import VariableDigests
+from zlb.kernels.copies.variable_digests import VariableDigests
 
 
 class Link:

@@ -15,11 +15,11 @@ import pytest
 
 from tests.modes.kernels.kernel_states import QUIRKS, ROUTES, SETTINGS, write_kernel
 from tests.modes.kernels.player import count_python_calls, review_at_once
-from zlb.calls.packing.kernel_snapshots import take_snapshot
 from zlb.calls.sent_kernel import SentKernel
 from zlb.kernels import KernelError
 from zlb.kernels.copies import buffers
-from zlb.kernels.versions import explain_unnameable, identify_version, is_same_version
+from zlb.kernels.copies.versions import explain_unnameable, identify_version, is_same_version
+from zlb.search.copies.kernel_snapshots import take_snapshot
 
 NUMBERS = range(200)
 WORKER = """

@@ -5,8 +5,8 @@ from types import ModuleType
 
 import pytest
 
-from zlb.calls.packing.kernel_pickler import KernelPickler
-from zlb.calls.packing.kernel_snapshots import take_snapshot
+from zlb.search.copies.kernel_pickler import KernelPickler
+from zlb.search.copies.kernel_snapshots import take_snapshot
 
 ROW = "class Row:\n    def __init__(self, n):\n        self.n, self.cells = n, [n] * 40\n"
 ROWS = "ROWS = [Row(n) for n in range(1000)]\n"

@@ -15,8 +15,8 @@ import zlb
 from tests.kernels import text_kernels
 from tests.kernels.text_kernels import draw, list_hits, play
 from tests.modes.kernels import player
-from zlb.calls.packing.kernel_snapshots import take_snapshot
 from zlb.calls.sent_kernel import SentKernel
+from zlb.search.copies.kernel_snapshots import take_snapshot
 
 pytestmark = pytest.mark.slow
 compiled = text_kernels.compiled

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 import zlb
-from zlb.api.kernel_digests import digest_kernel
 from zlb.kernels import load_kernel
-from zlb.search.kernel_code import explain_difference
+from zlb.search.copies.kernel_code import explain_difference
+from zlb.search.copies.kernel_digests import digest_kernel
 
 pytestmark = pytest.mark.slow
 

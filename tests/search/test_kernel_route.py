@@ -12,7 +12,7 @@ import zlb
 from zlb.core.config import Method
 from zlb.core.events import JobEnded
 from zlb.core.ids import Endpoint, JobId
-from zlb.kernels.versions import identify_version, is_same_version
+from zlb.kernels.copies.versions import identify_version, is_same_version
 from zlb.membership.grid_target import GridTarget
 from zlb.search.kernel_route import has_lacked_kernel, send_kernel
 from zlb.search.request import SearchRequest

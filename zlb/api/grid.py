@@ -569,7 +569,7 @@ class Grid(Executor):
         If your kernel has changed since, `if_changed` chooses `"error"` (the default), `"restart"` or `"reuse"`.
         Raise `ValueError` for invalid arguments, and `TypeError` for an option that is also a parameter of the kernel.
         """
-        from zlb.api.kernel_digests import digest_kernel
+        from zlb.search.copies.kernel_digests import digest_kernel
         from zlb.search.grid_search import (
             adopt_snapshot,
             choose_rule,
@@ -643,7 +643,7 @@ class Grid(Executor):
             return self._allow_retry(self._search_detached(request, rules, isinstance(kernel, str)))
         if not request.has_users_kernel:
             return self._allow_retry(start_job(request, Job))
-        from zlb.calls.packing.kernel_snapshots import take_snapshot
+        from zlb.search.copies.kernel_snapshots import take_snapshot
         from zlb.search.kernel_order import keep_order
         from zlb.search.kernel_route import Origin
 

@@ -8,7 +8,7 @@ from zlb.api.catalog.tracked_handles import TrackedHandle
 from zlb.core.config import Method
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.kernels import Kernel
-from zlb.kernels.versions import explain_unnameable, identify_version
+from zlb.kernels.copies.versions import explain_unnameable, identify_version
 from zlb.protocols.tracker.commands import FINISHED, NewKernel
 from zlb.protocols.tracker.job_state import State
 from zlb.search.kernel_order import refuse_order

@@ -90,7 +90,7 @@ def has_kernel(name: str) -> bool:
 
 def find_version(name: str) -> str:
     """Load a user's kernel, and return its version: see `versions.py`. It is empty if the kernel cannot be loaded."""
-    from zlb.kernels.versions import identify_version
+    from zlb.kernels.copies.versions import identify_version
 
     with _finding_version:
         if name not in _versions:
@@ -105,7 +105,7 @@ def explain_other_version(name: str, submitted: str) -> str:
     """Return why this process must not search for a job with that version of a kernel; empty if it may."""
     if not submitted:
         return ""
-    from zlb.kernels.versions import is_same_version
+    from zlb.kernels.copies.versions import is_same_version
 
     loaded = find_version(name)
     if not loaded or is_same_version(submitted, loaded):
@@ -132,7 +132,7 @@ def _load_installed(name: str) -> Kernel:
         kernel = cast(Kernel, next(iter(found)).load())
     except Exception as error:  # its module runs now
         raise KernelError(f"kernel {name!a} is installed but cannot be loaded: {error!r}") from error
-    from zlb.kernels.user_modules import find_user_modules
+    from zlb.kernels.copies.user_modules import find_user_modules
 
     find_user_modules(kernel)  # which reads their files now, before an edit
     return kernel

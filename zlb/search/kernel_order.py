@@ -17,8 +17,8 @@ def explain_order(kernel: object, rule: StopRule = StopRule.ALL) -> str:
     """Return why a kernel's candidates must be tested in order; empty if any order will do."""
     if not isinstance(kernel, FunctionKernel):
         return ""
-    from zlb.calls.packing.kernel_snapshots import choose_own_modules
     from zlb.kernels.state.carried_state import find_carried_state
+    from zlb.search.copies.kernel_snapshots import choose_own_modules
 
     ends_at_hit = rule in (StopRule.FIRST, StopRule.LOWEST)
     try:

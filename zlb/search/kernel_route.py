@@ -77,7 +77,7 @@ def send_kernel(request: SearchRequest) -> SearchRequest:
 
 
 def _cannot_be_named(request: SearchRequest) -> bool:
-    from zlb.kernels.versions import explain_unnameable
+    from zlb.kernels.copies.versions import explain_unnameable
 
     if explain_unnameable(request.original_kernel):
         return True
@@ -87,7 +87,7 @@ def _cannot_be_named(request: SearchRequest) -> bool:
 
 
 def _do_peers_lack(request: SearchRequest) -> bool:
-    from zlb.kernels.versions import identify_version, is_same_version
+    from zlb.kernels.copies.versions import identify_version, is_same_version
 
     target = request.target
     peers = target.peers

@@ -29,7 +29,7 @@ from zlb.search.result_checker import make_oracle
 if TYPE_CHECKING:
     from zlb.kernels.candidates import Candidates
     from zlb.kernels.copies.snapshot import KernelSnapshot
-    from zlb.search.kernel_code import KernelCode
+    from zlb.search.copies.kernel_code import KernelCode
     from zlb.search.kernel_runs import Accuse, KernelRuns
 
 DEFAULT_KERNEL, DEFAULT_ENCODING, DEFAULT_MATCH = "sha256", "dec", "trailing"

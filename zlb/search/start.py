@@ -37,7 +37,7 @@ def open_search(request: SearchRequest) -> OpenSearch:
     )
     is_elsewhere = bool(request.target.endpoints) or request.target.engine is not None
     if is_elsewhere and request.has_users_kernel and not request.sends_kernel:
-        from zlb.kernels.versions import explain_unnameable, identify_version
+        from zlb.kernels.copies.versions import explain_unnameable, identify_version
 
         if why := explain_unnameable(request.original_kernel):
             raise ValueError(

@@ -29,8 +29,8 @@ from zlb.kernels.interface import WordKernel
 from zlb.kernels.word_lists import choose_fast_part_bytes, search_part
 from zlb.pickled_names import keep_name
 from zlb.search.checkpoint_file import SearchCheckpoint, identify_kernel
+from zlb.search.copies.kernel_code import KernelCode
 from zlb.search.job import Job
-from zlb.search.kernel_code import KernelCode
 from zlb.search.puzzle_params import count_listed
 from zlb.search.word_list import WordList
 from zlb.search.word_threads import WordThreads, count_fitting_threads
@@ -253,7 +253,7 @@ def _pack_kernel(kernel: WordKernel) -> Any:
     """Raise `ValueError` for a user's kernel that must stay in this process."""
     if kernel.name in OWN:
         return kernel
-    from zlb.calls.packing.kernel_snapshots import take_snapshot
+    from zlb.search.copies.kernel_snapshots import take_snapshot
     from zlb.search.kernel_order import refuse_order
 
     refuse_order(kernel, "search a word list")

@@ -7,7 +7,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from zlb.api.kernel_digests import digest_kernel
 from zlb.api.kernel_machines import open_command_desk
 from zlb.browsers.credit import CreditBook
 from zlb.browsers.desks import Desk, HashDesk, KernelDesk, UnusableDesk
@@ -19,7 +18,8 @@ from zlb.browsers.tabs import Tabs
 from zlb.kernels.function_kernel import FunctionKernel
 from zlb.kernels.functions.plain_search import list_missing_packages
 from zlb.protocols.tracker.job_state import State
-from zlb.search.kernel_code import UNKNOWN
+from zlb.search.copies.kernel_code import UNKNOWN
+from zlb.search.copies.kernel_digests import digest_kernel
 from zlb.search.kernel_runs import Accuse, KernelRuns
 from zlb.search.request import SearchRequest
 from zlb.web.grid_link import GridLink

@@ -20,10 +20,10 @@ from unittest.mock import patch
 import numpy as np
 
 from tests.modes.kernels.programs import DrawnKernel, draw_kernel
-from zlb.calls.packing.kernel_snapshots import take_snapshot
 from zlb.kernels.functions import loop_choice
 from zlb.kernels.functions.compiler import module
 from zlb.kernels.targets.native import list_supported
+from zlb.search.copies.kernel_snapshots import take_snapshot
 
 ROUNDS_MAX = 8
 """The spans are searched again for as long as Python's part shrinks, so that widened code is compared too."""

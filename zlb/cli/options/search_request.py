@@ -176,7 +176,7 @@ def make_request(flags: SubmitFlags, target: GridTarget) -> tuple[SearchRequest,
         header=header,
     )
     if flags.checkpoint or (rule.is_ranked and not flags.detach):  # then an interrupt saves one unasked
-        from zlb.api.kernel_digests import digest_kernel
+        from zlb.search.copies.kernel_digests import digest_kernel
 
         request = request._replace(code=digest_kernel(kernel, flags.if_changed))
     warnings = [describe_overlap(kernel, params)] if overlapped else []

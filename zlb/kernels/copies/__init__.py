@@ -1,7 +1,7 @@
 """A search has its kernel and globals as they were when it began, in every process.
 
 So the kernel is copied with all of the user's code and data that it reaches. Threads, workers and the confirmation of
-hits load that one copy. `calls/packing/kernel_snapshots.py` makes it, and decides what happens if there can be none.
+hits load that one copy. `search/copies/` makes it, and decides what happens if there can be none.
 
     kernel_copy.py        the copy, and how it is loaded
     snapshot.py           what a search holds: the copy, or the reason why there is none
@@ -16,6 +16,9 @@ hits load that one copy. `calls/packing/kernel_snapshots.py` makes it, and decid
     changed_libraries.py  another: a library's function that the program has replaced
     library_marks.py      refuses a process whose libraries have other constants or aliases
     change_watch.py       notices a change to what was not copied
+    versions.py           tells whether an installed kernel is the same elsewhere, so that it needs no copy
+    variable_digests.py   digests the variables that a kernel reaches
+    user_modules.py       finds the user's modules among those that it imports
 """
 
 TOO_OLD = "zlb is too old to search with a kernel that is sent: upgrade zlb there"

@@ -11,8 +11,8 @@ from zlb.kernels.copies.changed_libraries import list_library_members
 from zlb.kernels.copies.filled_caches import read_entries
 from zlb.kernels.copies.library_marks import CONSTANTS
 from zlb.kernels.copies.process_ties import read_names
+from zlb.kernels.copies.variable_digests import VariableDigests
 from zlb.kernels.functions.references import list_code
-from zlb.kernels.variable_digests import VariableDigests
 
 ASSIGNMENTS = frozenset({"STORE_GLOBAL", "STORE_DEREF", "STORE_ATTR"})
 LOADS = frozenset({"LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR"})

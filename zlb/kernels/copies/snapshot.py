@@ -10,7 +10,7 @@ NAMED_MAX = 5
 
 
 class KernelSnapshot(NamedTuple):
-    """See `calls/packing/kernel_snapshots.py`."""
+    """See `search/copies/kernel_snapshots.py`."""
 
     original: Kernel
     kernel: Kernel

@@ -19,6 +19,7 @@ own modules is not the kernel's. Nor is a `functools.cache`, unless the kernel c
 import ast
 from collections.abc import Callable, Sequence
 
+from zlb.kernels.copies.variable_digests import accept_any_module
 from zlb.kernels.functions.user_function import UserFunction
 from zlb.kernels.state.attributes import Attributes
 from zlb.kernels.state.calls import Calls
@@ -29,7 +30,6 @@ from zlb.kernels.state.items import Items
 from zlb.kernels.state.library_calls import LibraryCalls
 from zlb.kernels.state.statements import Statements
 from zlb.kernels.state.values import COMPUTED, Call, Existing, Origin, Place, Value
-from zlb.kernels.variable_digests import accept_any_module
 
 
 def find_carried_state(kernel: object, is_own: Callable[[str], bool], ends_at_hit: bool = False) -> str:

@@ -7,7 +7,7 @@ from collections import deque
 from types import MappingProxyType, ModuleType
 from typing import Any
 
-from zlb.kernels.variable_digests import read_attributes
+from zlb.kernels.copies.variable_digests import read_attributes
 
 CONTAINERS = dict, list, tuple, set, frozenset, deque
 

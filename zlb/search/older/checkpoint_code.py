@@ -4,7 +4,7 @@ import logging
 from collections.abc import Mapping
 from pathlib import Path
 
-from zlb.search.kernel_code import INSTALLED, NOT_INSTALLED, UNKNOWN
+from zlb.search.copies.kernel_code import INSTALLED, NOT_INSTALLED, UNKNOWN
 
 UNRECORDED = (
     "checkpoint %s: an earlier release has written it without a record of all that the kernel reaches. "

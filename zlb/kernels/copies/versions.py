@@ -11,12 +11,12 @@ from types import FunctionType
 
 from zlb.kernels.copies.filled_caches import read_entries
 from zlb.kernels.copies.process_ties import explain_addresses, explain_tie
+from zlb.kernels.copies.user_modules import UserModules, find_user_modules
+from zlb.kernels.copies.variable_digests import VariableDigests
 from zlb.kernels.functions.references import list_reached
 from zlb.kernels.functions.sources import find_definition
 from zlb.kernels.functions.user_function import UserFunction
 from zlb.kernels.older.module_versions import is_module_version
-from zlb.kernels.user_modules import UserModules, find_user_modules
-from zlb.kernels.variable_digests import VariableDigests
 
 DECIMAL_CONTEXT = 28, "ROUND_HALF_EVEN", -999999, 999999
 """Python's default, which the threads of peers have."""

@@ -11,10 +11,10 @@ from zlb.calls.program.common.snapshots import CachedFunction
 from zlb.calls.program.submitter.digests import ValueWalk
 from zlb.calls.program.submitter.own_code import is_own
 from zlb.kernels.copies.filled_caches import read_entries
-from zlb.kernels.variable_digests import HASH_MODULES, VariableDigests
-from zlb.kernels.versions import identify_version
+from zlb.kernels.copies.variable_digests import HASH_MODULES, VariableDigests
+from zlb.kernels.copies.versions import identify_version
 from zlb.maps.checkpoint.watched_inputs import ENVIRONMENT, describe_files, find_signature
-from zlb.search.kernel_code import FILE, INSTALLED, NOT_INSTALLED, UNKNOWN
+from zlb.search.copies.kernel_code import FILE, INSTALLED, NOT_INSTALLED, UNKNOWN
 
 KERNEL = "the kernel"
 CACHED = "the entries of a functools.cache"

@@ -47,9 +47,9 @@ from zlb.kernels.copies.kernel_copy import KernelCopy, Slot, make_id
 from zlb.kernels.copies.plain_tables import find_constructor, find_plain_table
 from zlb.kernels.copies.process_ties import read_names
 from zlb.kernels.copies.stand_ins import keep_reprs, make_set
+from zlb.kernels.copies.variable_digests import accept_any_module, read_slots
 from zlb.kernels.functions.user_function import UserFunction
 from zlb.kernels.interface import Kernel
-from zlb.kernels.variable_digests import accept_any_module, read_slots
 
 SCALARS = frozenset((NoneType, bool, int, float, complex, str, bytes))
 LONG = 32

@@ -13,7 +13,6 @@ from importlib.machinery import PathFinder
 
 from zlb.calls.exchange.host_variables import belongs_to_host
 from zlb.calls.exchange.installed import is_installed
-from zlb.calls.packing.kernel_pickler import KernelPickler
 from zlb.kernels.copies.change_watch import ChangeWatch
 from zlb.kernels.copies.changed_libraries import list_library_members, list_names
 from zlb.kernels.copies.library_marks import take_marks, take_zone_marks
@@ -25,10 +24,11 @@ from zlb.kernels.copies.process_ties import (
     read_names,
 )
 from zlb.kernels.copies.snapshot import KernelSnapshot
+from zlb.kernels.copies.user_modules import find_user_modules
 from zlb.kernels.functions.references import is_library
 from zlb.kernels.functions.user_function import UserFunction
 from zlb.kernels.interface import Kernel
-from zlb.kernels.user_modules import find_user_modules
+from zlb.search.copies.kernel_pickler import KernelPickler
 
 LOOKUP_LIBRARIES = frozenset({"pickle", "_pickle", "cloudpickle", "dill", "importlib", "inspect", "pkgutil"})
 """These find the program's own classes and modules by name, instead of their copies."""
