@@ -20,6 +20,7 @@ from zlb.calls.program.submitter.environment import EnvArgument, NamedVariables
 from zlb.calls.unread_failures import report_counts
 from zlb.drivers.system.gpus import refuse_gpu_variables
 from zlb.green_threads import refuse_eventlet
+from zlb.late_annotations import imports_for_annotations
 from zlb.maps.work_kind import FUNCTIONS
 from zlb.membership.grid_target import parse_endpoint
 from zlb.tasks.named_calls import CalledTask, check_request_options, find_task, name_request, start_task
@@ -52,6 +53,18 @@ UNUSED_ENGINE = (
 )
 
 
+@imports_for_annotations(
+    DetachedJob="zlb.api.detached_job:DetachedJob",
+    Feed="zlb.feeds.feed:Feed",
+    Future="zlb.calls.future:Future",
+    IfChanged="zlb.api.map_arguments:IfChanged",
+    Job="zlb.search.job:Job",
+    Kernel="zlb.kernels:Kernel",
+    PeerInfo="zlb.peer.listing:PeerInfo",
+    ProjectArgument="zlb.workspace.project.definition:ProjectArgument",
+    Results="zlb.maps.result_iterator:Results",
+    TaskJob="zlb.search.job:TaskJob",
+)
 class Grid(Executor):
     """A `concurrent.futures.Executor` that runs calls on the grid that this machine has joined, or else on its cores.
 

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from zlb.api.grid import Grid
+from zlb.late_annotations import imports_for_annotations
 
 if TYPE_CHECKING:
     from multiprocessing.context import BaseContext
@@ -12,6 +13,7 @@ if TYPE_CHECKING:
 _CALL_OPTIONS = tuple(Grid.options.__kwdefaults__ or ())
 
 
+@imports_for_annotations(BaseContext="multiprocessing.context:BaseContext")
 class ProcessPoolExecutor(Grid):
     """A replacement for `concurrent.futures.ProcessPoolExecutor` that runs its calls wherever `Grid()` would.
 

@@ -1,7 +1,8 @@
 """Kernels: the code that tests integers for hits. This module finds them by name.
 
 A job names a kernel and its parameters but carries no code, so peers can run searches for strangers. The package
-imports nothing else from zlb. Read `interface.py` first; `hashes/` has the built-in hash kernels.
+imports no other layer, except that it loads a named task as a kernel. Read `interface.py` first; `hashes/` has the
+built-in hash kernels.
 
 Other packages add kernels as entry points in the group `zlb.kernels`, each with the kernel's name and resolving to a
 `Kernel`. Importing this module loads neither a compiler nor numpy.
