@@ -37,7 +37,7 @@ def describe_job(request: SearchRequest) -> OfferedJob:
 
 def name_subject(request: SearchRequest) -> str:
     """Return a digest of what visitors can read. A link is kept only for a search that shows them nothing new."""
-    parts = (request.code or digest_kernel(request.kernel)).parts
+    parts = (request.code or digest_kernel(request.kernel)).digest_instructions()
     if UNKNOWN in parts.values():
         return request.job.id
     readable = request.job.kernel, request.job.params, sorted(parts.items())

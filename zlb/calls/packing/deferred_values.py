@@ -41,6 +41,16 @@ def settle_annotations(function: FunctionType) -> FunctionType:
     return copy
 
 
+def resolve_import(value: Any) -> Any:
+    """Return what a lazy import stands for, and any other value as it is."""
+    if type(value) is not _LAZY_IMPORT:
+        return value
+    try:
+        return value.resolve()
+    except ImportError:  # an optional module, which a call then lacks too
+        return None
+
+
 def reduce_deferred(value: Any) -> Any:
     """Serves as `reducer_override`."""
     kind: Any = type(value)

@@ -10,6 +10,8 @@ UNKNOWN = ""
 """Stands for the digest of a part that cannot be compared."""
 INSTALLED = "the kernel's installed package"
 """A part that every user's kernel has."""
+PYTHON_PART = "the version of Python"
+"""It is not compared, but explains a difference. Without it, code has counted by its instructions."""
 NOT_INSTALLED = "none"
 FILE = "the file "
 """Begins the part for a file whose path stands in the kernel. One that comes or goes may be the kernel's own log."""
@@ -27,6 +29,8 @@ class KernelCode(NamedTuple):
     if_changed: str = "error"
     list_written: Callable[[], Collection[str]] = tuple
     """Returns the parts for the files that have changed during this run, as the kernel may write them."""
+    digest_instructions: Callable[[], dict[str, str]] = dict
+    """Returns the parts with code counting by its instructions, as in earlier checkpoints and in lending records."""
 
     def list_saved(self) -> dict[str, str]:
         written = self.list_written()
@@ -35,12 +39,16 @@ class KernelCode(NamedTuple):
 
 def explain_difference(saved: Mapping[str, str], current: Mapping[str, str]) -> str:
     """Return why saved progress may not hold for the current kernel; empty if it does."""
-    names = saved.keys() | current.keys()
+    names = (saved.keys() | current.keys()) - {PYTHON_PART}
     unknown = {name for name in names if UNKNOWN in (saved.get(name), current.get(name))}
-    edited = {name for name in (saved.keys() & current.keys()) - unknown if saved[name] != current[name]}
+    edited = {
+        name for name in (names & saved.keys() & current.keys()) - unknown if saved[name] != current[name]
+    }
     unmatched = {name for name in saved.keys() ^ current.keys() if not name.startswith(FILE)}
     if changed := edited or unmatched - unknown:
-        return f"it was written before a change to {list_some(sorted(changed), NAMED_MAX)}"
+        is_same_python = PYTHON_PART in saved and saved[PYTHON_PART] == current.get(PYTHON_PART)
+        other_cause = "" if is_same_python else f", or to {PYTHON_PART}"
+        return f"it was written before a change to {list_some(sorted(changed), NAMED_MAX)}{other_cause}"
     if unknown:
         return f"zlb cannot compare {list_some(sorted(unknown), NAMED_MAX)} with the run that wrote it"
     return ""

@@ -12,4 +12,4 @@ def digest_kernel(kernel: object, if_changed: str = "error") -> KernelCode:
     from zlb.search.copies.kernel_parts import digest_parts, watch_files  # which takes 50 ms
 
     parts = digest_parts(kernel)
-    return KernelCode(parts, if_changed, watch_files(parts))
+    return KernelCode(parts, if_changed, watch_files(parts), lambda: digest_parts(kernel, by_syntax=False))

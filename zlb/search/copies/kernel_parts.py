@@ -10,11 +10,12 @@ from zlb.calls.program.common.reports import digest_text
 from zlb.calls.program.common.snapshots import CachedFunction
 from zlb.calls.program.submitter.digests import ValueWalk
 from zlb.calls.program.submitter.own_code import is_own
+from zlb.calls.program.submitter.syntax_digests import PYTHON, SyntaxWalk
 from zlb.kernels.copies.filled_caches import read_entries
 from zlb.kernels.copies.variable_digests import HASH_MODULES, VariableDigests
 from zlb.kernels.copies.versions import identify_version
 from zlb.maps.checkpoint.watched_inputs import ENVIRONMENT, describe_files, find_signature
-from zlb.search.copies.kernel_code import FILE, INSTALLED, NOT_INSTALLED, UNKNOWN
+from zlb.search.copies.kernel_code import FILE, INSTALLED, NOT_INSTALLED, PYTHON_PART, UNKNOWN
 
 KERNEL = "the kernel"
 CACHED = "the entries of a functools.cache"
@@ -38,10 +39,17 @@ class _KernelWalk(ValueWalk):
         return super()._take_apart(value)
 
 
-def digest_parts(kernel: object) -> dict[str, str]:
+class _KernelSyntaxWalk(_KernelWalk, SyntaxWalk):
+    """The same, with digests that another version of Python shares."""
+
+
+def digest_parts(kernel: object, by_syntax: bool = True) -> dict[str, str]:
+    kind = _KernelSyntaxWalk if by_syntax else _KernelWalk
     is_installed = not is_own(kernel.__module__)  # the walk then knows it only by its name
     version = identify_version(kernel) if is_installed else NOT_INSTALLED
-    parts = {INSTALLED: version} | _walk_code(getattr(kernel, "function", kernel))
+    parts = {INSTALLED: version} | _walk_code(getattr(kernel, "function", kernel), kind)
+    if by_syntax:
+        parts[PYTHON_PART] = PYTHON
     if types := getattr(kernel, "parameter_types", None):  # they decide whether a text arrives as bytes
         parts["the types of the kernel's parameters"] = repr(types)
     return parts
@@ -61,22 +69,22 @@ def _digest_inputs(texts: Sequence[str]) -> dict[str, str]:
     return files | {ENVIRONMENT + name: digest_text(os.environ[name]) for name in variables}
 
 
-def _digest_caches(functions: Sequence[object]) -> dict[str, str]:
+def _digest_caches(functions: Sequence[object], kind: type[_KernelWalk]) -> dict[str, str]:
     """A kernel's copy keeps their entries, whereas the workers of a map fill their own."""
     entries = list(map(read_entries, functions))
     if not any(entries):
         return {}
-    walk = _KernelWalk()
+    walk = kind()
     digest = walk.digest_whole(entries) + walk.order.digest()
     return {CACHED: UNKNOWN if walk.opaque else sha256(digest).hexdigest()}
 
 
-def _walk_code(code: object) -> dict[str, str]:
-    walk = _KernelWalk()
+def _walk_code(code: object, kind: type[_KernelWalk]) -> dict[str, str]:
+    walk = kind()
     try:
         walk.add(KERNEL, code)
         walk.add_wrapped_methods()
-        cached = _digest_caches(walk.cached_functions)
+        cached = _digest_caches(walk.cached_functions, kind)
     except Exception:  # noqa: BLE001 - a user's object may raise anything, and `explain_difference` reports it
         return {KERNEL: UNKNOWN}
     parts = {name: digest.hex() for name, digest in walk.parts.items()}

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from zlb.calls.exchange.pickling import find_sentinel
+from zlb.calls.packing.deferred_values import resolve_import
 from zlb.calls.packing.process_state import reduce_singleton
 from zlb.calls.program.common.context_values import is_context, read_context
 from zlb.calls.program.common.module_variables import Variable, can_change_in_place
@@ -47,7 +48,7 @@ _IMPORTERS = frozenset(("import_module", "__import__", "resolve_name"))
 _GENERATED = frozenset(("_abc_impl", "_value2member_map_", "_is_protocol"))
 """Class attributes that Python fills in as the class is used."""
 
-Cache = WeakKeyDictionary[Any, tuple[bytes, list[File], list[FunctionType | type]]]
+Cache = WeakKeyDictionary[Any, tuple[bytes, list[File], list[FunctionType | type], bool]]
 """The digests, files and code of classes and `put` handles, which would otherwise be walked again for each row."""
 Move = tuple[str, str]
 """Paths in the first folder count as those in the second, where the program used to be."""
@@ -64,6 +65,7 @@ class RowDigest(NamedTuple):
     opaque: Sequence[str] = ()
     code: Sequence[FunctionType | type] = ()
     """See `ValueWalk.skipped_code`."""
+    has_code: bool = False
 
     @property
     def key(self) -> bytes:
@@ -122,6 +124,8 @@ class ValueWalk(ValueEncoder):
         """Whether code may import modules that it does not name."""
         self.skipped_code: list[FunctionType | type] = []
         """The program's classes and functions that an `ArgumentWalk` has not followed."""
+        self.has_code = False
+        """Whether a `SyntaxWalk` has digested any of them."""
         self._cache = cache
         self._move = move
         self._pending: dict[str, object] = {}
@@ -152,7 +156,10 @@ class ValueWalk(ValueEncoder):
         walk = cls(cache, move)
         values = sha256(salt + b"#" + walk.digest_whole(row)).digest()[:KEY_BYTES]
         order = walk.order.digest()[:ORDER_BYTES]
-        return RowDigest(values, order, tuple(walk.files), list(walk.texts), walk.opaque, walk.skipped_code)
+        files = tuple(walk.files)
+        return RowDigest(
+            values, order, files, list(walk.texts), walk.opaque, walk.skipped_code, walk.has_code
+        )
 
     def add(self, name: str, value: object) -> None:
         """Encode a value as the part `name`, and all that it uses."""
@@ -260,9 +267,11 @@ class ValueWalk(ValueEncoder):
             return self.encode(value.load()) if type(value) is Shared else self._encode_class(value)
         if (known := self._cache.get(value)) is None:
             walk = type(self)(None, self._move)
-            known = walk.digest_whole(value), [file for file, _ in walk.files], walk.skipped_code
+            digest = walk.digest_whole(value)
+            known = digest, [file for file, _ in walk.files], walk.skipped_code, walk.has_code
             self._cache[value] = known
-        digest, files, code = known
+        digest, files, code, has_code = known
+        self.has_code |= has_code
         self.skipped_code += code
         self.files += [(file, file.snapshot()) for file in files]
         return digest
@@ -277,10 +286,11 @@ class ValueWalk(ValueEncoder):
         for key, value in vars(kind).items():
             if not _is_behaviour(key, value) and _is_wrapped_method(value):
                 self._wrapped_methods[name_variable(kind.__module__, f"{kind.__qualname__}.{key}")] = value
-        attributes = {key: value for key, value in vars(kind).items() if _is_behaviour(key, value)}
-        for key in self._annotators:
-            attributes.pop(key, None)
-        return self._encode_all(name, (type(kind), kind.__bases__, attributes))
+        return self._encode_all(name, (type(kind), kind.__bases__, self._list_behaviour(kind)))
+
+    def _list_behaviour(self, kind: type) -> dict[str, object]:
+        attributes = ((key, value) for key, value in vars(kind).items() if key not in self._annotators)
+        return {key: value for key, value in attributes if _is_behaviour(key, value)}
 
     def _encode_function(self, function: FunctionType) -> bytes:
         code = function.__code__
@@ -348,9 +358,10 @@ class ValueWalk(ValueEncoder):
 
     def _follow_module(self, name: str, value: object, code: CodeType, attributes: Sequence[str]) -> object:
         """Return what to encode for a variable or attribute that `code` reads under that name."""
+        value = resolve_import(value)
         if not issubclass(type(value), ModuleType):
             return value
-        module = value.__name__  # type: ignore[attr-defined]
+        module = value.__name__
         self._add_module(module, code, attributes)
         if name in list_bare_names(code):
             self._add_whole_module(module)
@@ -385,6 +396,7 @@ class ValueWalk(ValueEncoder):
         self._whole.add(name)
         names = []
         for attribute, value in list(getattr(sys.modules.get(name), "__dict__", {}).items()):
+            value = resolve_import(value)
             if issubclass(type(value), ModuleType):
                 self._add_whole_module(value.__name__)
             elif not attribute.startswith("__"):
