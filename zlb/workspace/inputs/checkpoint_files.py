@@ -1,11 +1,19 @@
-"""This program's checkpoints, as far as inputs leave them out: each result would change all items' keys.
+"""Checkpoints, as far as inputs leave them out: each result would change all items' keys.
 
-A project includes none of them. A directory that the user sends lacks only those that a map has open.
+A project includes none, whichever program has written it. A directory that the user sends lacks only those that a map
+has open.
 """
 
 import os
 import re
+import stat
+import struct
+from contextlib import suppress
 
+HEADER = struct.Struct(">16s44xI4xI")
+"""SQLite's mark, `user_version` and `application_id`."""
+APPLICATION_ID = int.from_bytes(b"zlbm")
+_PAGE_BYTES = 4096
 _COMPANION = re.compile(r"(?:-wal|-shm|-journal|\.replaced-\d+)\Z")
 _folders: dict[str, set[str]] = {}
 """By the name of a checkpoint or its spool: the real directories that have one."""
@@ -29,6 +37,19 @@ def note_closed(owner: object) -> None:
 def is_checkpoint(folder: str, name: str) -> bool:
     """Return whether an entry of a directory is a checkpoint, or belongs to one."""
     return _contains(_folders, folder, name)
+
+
+def has_checkpoint_header(path: str, status: os.stat_result) -> bool:
+    """Recognise another program's checkpoint, its journal and its spool. Ask `is_checkpoint` first: see `store.py`."""
+    if path.endswith(("-journal", ".output")):
+        path = path.removesuffix("-journal").removesuffix(".output")
+    elif status.st_size % _PAGE_BYTES or not stat.S_ISREG(status.st_mode):
+        return False
+    with suppress(OSError, struct.error):
+        if os.path.isfile(path):
+            with open(path, "rb", buffering=0) as file:
+                return bool(HEADER.unpack(file.read(HEADER.size))[2] == APPLICATION_ID)
+    return False
 
 
 def is_open_checkpoint(folder: str, name: str) -> bool:

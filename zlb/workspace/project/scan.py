@@ -13,7 +13,7 @@ from zlb.core import humanize, limits
 from zlb.drivers.system.directories import cache_directory, default_state_dir
 from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.store import place, scratch
-from zlb.workspace.inputs.checkpoint_files import is_checkpoint
+from zlb.workspace.inputs.checkpoint_files import has_checkpoint_header, is_checkpoint
 from zlb.workspace.parts import name_from
 from zlb.workspace.places import ENVIRONMENT_MARKS, VERSION_CONTROL
 from zlb.workspace.project.definition import Project, ProjectError, find_parts, list_included
@@ -167,6 +167,8 @@ class ProjectScan:
             omission = _judge_name(folder, child) or omission
             if not omission and self._is_ignored(name, is_directory, rules):
                 omission = Omission.IGNORED
+            if not omission and has_checkpoint_header(path, status):
+                omission = Omission.OWN
         if is_directory and omission not in UNSEEN:
             self.directories[name] = status
         if omission:
