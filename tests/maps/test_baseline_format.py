@@ -18,7 +18,6 @@ from zlb.maps.checkpoint.baseline_format import (
     [
         ("", BaselineEntry(BaselineKind.ORIGINAL)),
         ("ab12", BaselineEntry(BaselineKind.ORIGINAL, "ab12")),
-        ("differs among the results", BaselineEntry(BaselineKind.MIXED)),
         ("job:", BaselineEntry(BaselineKind.DELIVERED)),
         ("job:ab12", BaselineEntry(BaselineKind.DELIVERED, "ab12")),
         ("job::3:4:5", BaselineEntry(BaselineKind.DELIVERED, None, "3:4:5")),

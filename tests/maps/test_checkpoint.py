@@ -284,7 +284,7 @@ def make_database(*statements):
     [
         (lambda: Path("sweep.db").write_text("notes"), "is not a checkpoint of a map"),
         (lambda: make_database("PRAGMA journal_mode = WAL", "CREATE TABLE t (x)"), "is not a checkpoint"),
-        (lambda: make_database(store.FORMAT_1_SCHEMA[0], "PRAGMA user_version = 3"), "newer zlb"),
+        (lambda: make_database(store.FORMAT_1_SCHEMA[0], "PRAGMA user_version = 4"), "newer zlb"),
     ],
 )
 def test_a_foreign_or_newer_file_is_left_intact(grid, make, message):
@@ -471,7 +471,7 @@ def test_a_change_to_the_function_is_named_before_other_changes():
         today.choose_version([earlier], {1: 1}, "error", "sweep.db")
 
 
-def test_a_variable_that_format_1_has_not_recorded_causes_a_warning(caplog, monkeypatch, tmp_path):
+def test_a_variable_that_format_1_has_not_recorded_is_refused(monkeypatch, tmp_path):
     Path("looked_up.py").write_text("RATE = 1")
     monkeypatch.syspath_prepend(tmp_path)
     settings = __import__("looked_up")
@@ -483,9 +483,14 @@ def test_a_variable_that_format_1_has_not_recorded_causes_a_warning(caplog, monk
         db.executescript("CREATE TABLE code (part, digest); CREATE TABLE shared_outputs (name)")
         db.executemany("INSERT INTO code VALUES (?, ?)", parts.items())
         stored = checkpoint_1.read_version(db)
+    with pytest.raises(
+        zlb.ZlbError, match=rf"looked_up.RATE \(which it has not recorded\), the source of {__name__}"
+    ):
+        today.choose_version([stored], {1: 1}, "error", "sweep.db")
+    assert today.choose_version([stored], {1: 1}, "restart", "sweep.db") is not stored
+    assert today.choose_version([stored], {1: 1}, "reuse", "sweep.db") is stored
     assert today.choose_version([stored], {1: 1}, "error", "sweep.db") is stored
     del sys.modules["looked_up"]
-    assert f"looked_up.RATE, the source of {__name__} cannot be compared" in caplog.text
 
 
 # -- whole programs

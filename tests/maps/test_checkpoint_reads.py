@@ -4,6 +4,7 @@ import json
 import os
 import random
 import sqlite3
+import subprocess
 import time
 from contextlib import closing
 from pathlib import Path
@@ -13,8 +14,10 @@ import pytest
 import zlb
 from zlb.calls.client.map_delivery import Unpacked
 from zlb.calls.program.common.read_reports import READ_REPORT
+from zlb.maps.checkpoint.code_versions import CodeVersion
 from zlb.maps.checkpoint.read_files import ReadFiles
 from zlb.maps.checkpoint.result_keys import InputFile, ResultKey
+from zlb.maps.checkpoint.store import CheckpointDatabase
 
 pytestmark = pytest.mark.slow
 
@@ -128,7 +131,11 @@ def test_a_database_that_calls_query_is_an_input(run):
         run(count, "a")
 
 
-def test_the_hidden_cache_of_a_library_is_no_input(run):
+def test_the_hidden_cache_of_a_library_is_no_input():
+    def run(function, items):
+        with zlb.Grid(1) as grid:
+            return list(grid.map(function, items, checkpoint="c.db"))
+
     def read(name):
         return Path(".cache", name).read_text()
 
@@ -154,10 +161,66 @@ def test_a_file_that_the_run_has_written_or_sent_with_the_item_is_never_recorded
     for name in "data/old", "sent/part":
         write(name, "1")
     Path("data/scratch").write_text("1")
-    reads = ReadFiles(os.getcwd(), time.time_ns() - 5 * 10**9)
     paths = map(os.path.abspath, ("data/old", "data/scratch", "sent/part"))
     key = ResultKey(b"", b"", [InputFile(os.path.abspath("sent"), "sent", False, b"", [])])
-    reads.note(Unpacked([1], {}, notices=[("", READ_REPORT + json.dumps(path)) for path in paths]), [key])
-    records = {}
-    assert reads.add_to(records)
-    assert list(records) == ["the file data/old"]
+    version = CodeVersion(1)
+    with closing(CheckpointDatabase("c.db")) as store:
+        reads = ReadFiles(store, version, os.getcwd(), "", time.time_ns() - 5 * 10**9)
+        reads.note(Unpacked([1], {}, notices=[("", READ_REPORT + json.dumps(path)) for path in paths]), [key])
+        assert reads.update_version()
+    assert list(version.inputs) == ["the file data/old"]
+
+
+def test_files_beyond_the_limit_are_watched_too(monkeypatch):
+    def run(**options):
+        with zlb.Grid(1) as grid:
+            return list(grid.map(make_reader(), "ab", checkpoint="c.db", **options))
+
+    monkeypatch.setattr("zlb.maps.checkpoint.read_files.WATCHED_READS_MAX", 0)
+    write("data/a.csv", "1")
+    write("data/b.csv", "2")
+    assert run() == run() == [1, 2]
+    for text, choice, results in ("30", "reuse", [1, 2]), ("400", "restart", [1, 400]):
+        write("data/b.csv", text)
+        with pytest.raises(zlb.ZlbError, match=r"data/b\.csv"):
+            run()
+        assert run(if_changed=choice) == run() == results
+
+
+@pytest.mark.parametrize(("has_project", "is_warm"), [(False, False), (True, False), (True, True)])
+def test_what_the_initializer_reads_is_watched(has_project, is_warm):
+    def load(name):
+        path = f"data/{name}.csv"
+        os.environ["RATE"] = subprocess.getoutput(f"cat {path}") if has_project else Path(path).read_text()
+
+    def run():
+        with zlb.Grid(1, project=has_project, initializer=load, initargs=["a"]) as grid:
+            if is_warm:
+                grid.submit(int).result()
+            return list(grid.map(lambda name: os.environ[name], ["LACKING", "RATE"], **options))[1]
+
+    options = {"checkpoint": "c.db", "return_exceptions": True}
+    write("data/a.csv", "1")
+    assert run() == "1"
+    write("data/a.csv", "2")
+    with pytest.raises(zlb.ZlbError, match=r"data/a\.csv"):
+        run()
+
+
+@pytest.mark.parametrize("options", [{}, {"version": "1"}, {"detach": True}], ids=str)
+def test_a_project_watches_what_a_subprocess_reads_and_nothing_else(options):
+    def run():
+        with zlb.Grid(project=True) as grid:
+            results = grid.map(lambda name: subprocess.getoutput(f"cat data/{name}.csv"), "a", **options)
+            return results.result() if "detach" in options else list(results)
+
+    options = options | {"checkpoint": "c.db"}
+    write("data/a.csv", "1")
+    write("notes.md", "1")
+    assert run() == ["1"]
+    options.pop("detach", None)
+    write("notes.md", "2")
+    assert run() == ["1"]
+    write("data/a.csv", "2")
+    with pytest.raises(zlb.ZlbError, match=r"a change to the file data/a\.csv\. "):
+        run()

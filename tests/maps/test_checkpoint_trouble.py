@@ -15,7 +15,7 @@ from zlb.calls.program.submitter.doubts import Doubt, Doubts
 from zlb.core.errors import ZlbError
 from zlb.jobs.stored.checkpoint_feed import CheckpointFeed
 from zlb.maps.checkpoint import store, watched_sources
-from zlb.maps.checkpoint.code_versions import CONTENTS, CodeVersion, CurrentCode
+from zlb.maps.checkpoint.code_versions import CONTENTS, CodeVersion, CurrentCode, KeyForm
 from zlb.maps.checkpoint.map_checkpoint import MapCheckpoint
 from zlb.maps.checkpoint.map_keys import MapCode
 from zlb.maps.checkpoint.stored_outputs import check_output, describe_output
@@ -46,7 +46,7 @@ def store_with_legacy_key(row, value):
     with closing(store.CheckpointDatabase("run.db")) as results:
         old_tables = Mock(execute=lambda query: [(CONTENTS, salt)] if query.endswith("FROM code") else [])
         results.write_version(checkpoint_1.read_version(old_tables))
-        results.use_version(1)
+        results.use_version(1, KeyForm("0.3.0"))
         results.add([store.NewRow(0, digest.key + digest.order, dump_result(value, {}), ())], ())
         results.commit()
 
@@ -122,7 +122,7 @@ def test_export_that_cannot_begin_releases_the_checkpoint():
 
 def test_export_without_the_programs_modules_says_how_to_add_the_results(caplog):
     receiver = Mock(load=lambda _: Unpacked([None], {0: ModuleNotFoundError()}))
-    receiver.destination.version = CodeVersion(1).encode()
+    receiver.destination.version = CodeVersion(1, forms=[KeyForm("syntax")]).encode()
     with closing(CheckpointFeed("run.db", "r-222222", receiver, ())) as feed:
         assert feed.add(Mock(failed=()), Mock(), [Mock()]) is None
     assert "need your program's modules: zlb.Grid().job('r-222222').result() adds them" in caplog.text

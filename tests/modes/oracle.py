@@ -85,14 +85,6 @@ class Oracle(Player):
         if is_disturbed or is_changed or self.work.failure:
             return (ANYTHING,)
         reasons = self.work.list_due_messages(self.lab.disk)
-        if self.is_second_round and self.work.has_project and self.morning.beside:
-            reasons += (r"the project has changed in (project/)?(\w+\.rival|neighbour\.out)",)
-        if self.is_second_round and self.work.has_project and self.morning.change == "add item":
-            reasons += (
-                r"the project has changed in (project/)?list\b",
-            )  # items may read the file that lists them
-            if self.work.halt:  # the run ends before it has seen that the new file is an item's
-                reasons += ("the project has changed in ",)
         if self.work.has_duplicates and (self.work.has_project or self.work.body.writes == "own"):
             reasons += ("several items have written the same lines",)
         if self.scenario.may_miss_path:

@@ -47,6 +47,7 @@ class Player:
         if self.work.package:
             self._activate_private_package()
         self.write_programs()
+        self._write_note("to do\n")
         obstacles = self.place_obstacles()
         self.note_original()
         self.outcomes.append(self.do_first_round())
@@ -59,6 +60,7 @@ class Player:
         if self.morning.again == "repeat":
             self._make_change()
             if self.morning.change:
+                self._write_note("to do: plots\n")
                 self.note_original()
             self.outcomes.append(self.repeat())
         elif self.morning.again == "retry":
@@ -66,6 +68,11 @@ class Player:
         else:
             self.outcomes.append(self.collect_again(self.outcomes[0]))
         return self.outcomes
+
+    def _write_note(self, text: str) -> None:
+        """No item opens it, so a checkpoint must ignore its edit. An earlier release has not recorded that."""
+        if self.work.has_project and self.work.checkpoint and not self.scenario.mode.first_release:
+            self.write_files({"notes.md": text})
 
     def _create_surroundings(self) -> None:
         for name, text in self.work.list_outside_files().items():

@@ -305,10 +305,9 @@ class CommandJob:
             self._run.plan.transfers.output_patterns,
             self._run.plan.packages.sites if self._run.plan.packages else (),
             self._run.plan.line.is_piped or self._run.plan.line.is_grouped,
-            self._rows.list_exempt,
         )
         parts = list_code(function, self._options, self._calls.program) | parts
-        return MapCode(parts, hooks, project=self._run.plan.project)
+        return MapCode(parts, self._calls.program, hooks, project=self._run.plan.project)
 
     def _find_target(self) -> GridTarget:
         """Unlike `max_workers`, -j never makes a grid a local one."""

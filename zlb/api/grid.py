@@ -438,7 +438,7 @@ class Grid(Executor):
         program = self._calls.program
         program.check_late_imports(checks_all=True)  # and to the files
         parts = list_code(function, self._options, program)
-        return MapCode(parts, version=given.version, program=program, key=given.key, project=self._project)
+        return MapCode(parts, program, version=given.version, key=given.key, project=self._project)
 
     def options(
         self,

@@ -83,7 +83,7 @@ SEARCH_CHECKPOINT = StoredFormat(
 )
 SEARCH_NOTE = StoredFormat("search note", 1, "zlb.search.search_notes")
 MINING_LEDGER = StoredFormat("mining ledger", 2, "zlb.mining.store", "zlb.mining.older.ledger_1")
-MAP_CHECKPOINT = StoredFormat("map checkpoint", 2, "zlb.maps.checkpoint.store", "zlb.maps.older.checkpoint_1")
+MAP_CHECKPOINT = StoredFormat("map checkpoint", 3, "zlb.maps.checkpoint.store", "zlb.maps.older.checkpoint_1")
 JOB_FOLDER = StoredFormat("job folder", 6, "zlb.jobs.folder", "zlb.jobs.older.format_1")
 COLLECTED_RESULTS = StoredFormat("job folder", 2, "zlb.jobs.submitter.collected", "zlb.jobs.older.format_1")
 RUN_RECORD = StoredFormat("record of a run", 1, "zlb.calls.runners.run_records")

@@ -323,7 +323,7 @@ MAP_READ_AHEAD = 8_192
 MAP_INPUT_BYTES_MAX = 64 << 20
 """No more input is read while the pickled arguments that wait for a slot take this much."""
 WATCHED_READS_MAX = 20_000
-"""Files that a checkpoint watches because calls have read them. Each commit that adds one writes the whole list."""
+"""Read files whose contents a checkpoint compares. Each commit that adds one writes the whole list."""
 READ_FILE_BYTES_MAX = 1 << 20
 """An input file up to this size is read at `submit`. A larger one is read while it is sent."""
 SHARED_FILE_BYTES_MIN = 64 << 20

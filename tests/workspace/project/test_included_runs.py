@@ -134,10 +134,21 @@ def test_a_checkpoint_compares_the_parts():
     )
     run(*words)
     write_files({"../raw/a": "new\n"})
-    assert "has changed in" not in run(*words).stderr
+    run(*words)
     assert sorted(Path("../raw/log").read_text().split()) == ["a", "a", "old"]
-    write_files({"../raw/more": ""})
-    assert "has changed in ../raw/more." in run(*words).stderr
+    write_files({"../raw/more": "1"})
+    words = "--include=../raw", "--checkpoint=more.db", "cat $(echo ../raw)/{}re", ":::", "mo"
+    run(*words)
+    write_files({"../raw/more": "2"})
+    assert (
+        "a change to the file ../raw/more:"
+        in subprocess.run(
+            [sys.executable, "-m", "zlb", "run", "--project", *words],
+            capture_output=True,
+            text=True,
+            check=False,
+        ).stderr
+    )
 
 
 def test_a_detached_job_finds_its_parts_after_the_project_has_moved(disk, peers):

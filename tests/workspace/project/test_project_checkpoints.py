@@ -21,25 +21,115 @@ def run(command, items, *options):
 
 
 def plan(command, items):
-    """Return the commands that would run, and the files that the warning names."""
+    """Return the commands that would run, or the files that the refusal names."""
     end = run(command, items, "--dry-run")
-    assert end.code == 0
-    return end.out.splitlines(), end.err.split("has changed in ")[-1].partition(". Pass")[0]
+    if end.code == 2:
+        return end.err.partition("a change to ")[2].partition(":")[0].replace("the file ", "")
+    assert (end.code, "reusing" in end.err) == (0, False)
+    return end.out.splitlines()
 
 
-def test_an_item_runs_again_and_other_changes_are_named_until_they_are_accepted():
+def edit(change):
+    subprocess.run(change, shell=True, check=True)
+
+
+def test_an_item_runs_again_and_unopened_files_do_not_matter():
     command = "cat data/{}"
     assert run(command, "a b").out == "1\n2\n"
-    os.utime("settings", (1, 1))
-    assert plan(command, "a b") == ([], "")
-    write_files({"data/a": "3\n", "data/c": "4\n", "lib/new": ""})
-    os.remove("settings")
-    assert plan(command, "a b c") == (["cat data/a", "cat data/c"], "lib/new, settings")
+    write_files({"data/a": "3\n", "data/c": "4\n", "lib/new": "", "settings": "y\n"})
+    assert plan(command, "a b c") == ["cat data/a", "cat data/c"]
     assert run(command, "a b c").out == "3\n2\n4\n"
-    write_files({"settings": "x\n"})  # too late: two results were computed without it
-    assert plan(command, "a b c") == ([], "lib/new, settings")
-    assert run(command, "a b c", "--if-changed", "reuse").err == ""
-    assert plan(command, "a b c") == ([], "")
+    os.remove("settings")
+    assert plan(command, "a b c") == []
+
+
+STEP = f"""
+cat $(echo conf)/rate current $(echo refs)/*; find $(echo tree) -type f; test -f extra.cfg && echo extra
+{sys.executable} tools/step.py; echo > $1.out; mv $(echo spare) used-$1; true notes.md
+"""
+CHANGES = {
+    "echo 2 > conf/rate": "conf/rate",
+    "rm conf/rate": "conf/rate",
+    "echo 2 > v1": "v1",
+    "echo 2 > notes.md": [],
+    "ln -sf v2 current": "current",
+    "rm current; echo 3 > current": "current",
+    "touch refs/new": "refs/new",
+    "mkdir tree/deep/new; touch tree/deep/new/leaf": "tree/deep/new/leaf",
+    "rm tree/deep/leaf": "tree/deep/leaf",
+    "touch extra.cfg": "extra.cfg",
+    "touch tools/two.csv": "tools/two.csv",
+    "echo 2 > tools/helper.py": "tools/helper.py",
+    "touch conf/rate conf/new new.txt tools/plot.py tools/plot.png": [],
+    "echo 2 | tee settings conf/other v2 tree/deep/leaf; rm notes.md": [],
+}
+
+
+@pytest.mark.parametrize("overlay", ["1", "0"])
+def test_exactly_the_changes_to_what_items_have_opened_are_refused(overlay, monkeypatch):
+    monkeypatch.setenv("ZLB_OVERLAY", overlay)
+    names = "conf/rate conf/other v1 v2 refs/one tree/deep/leaf tools/one.csv tools/helper.py notes.md"
+    step = "import glob, helper\nfor name in glob.glob('tools/*.csv'): open(name)"
+    write_files(dict.fromkeys(names.split(), "1") | {"step.sh": STEP, "tools/step.py": step, "spare": ""})
+    os.symlink("v1", "current")
+    line = "sh step.sh", "a"
+    assert run(*line).code == 0
+    edit("cp -a . ../saved")
+    found = {}
+    for change in CHANGES:
+        edit(change)
+        found[change] = plan(*line)
+        edit("rm -r ./*; cp -a ../saved/. .")
+    assert found == CHANGES
+
+
+@pytest.mark.parametrize("overlay", ["1", "0"])
+def test_opens_are_seen_after_an_earlier_item_has_replaced_a_directory(overlay, monkeypatch):
+    monkeypatch.setenv("ZLB_OVERLAY", overlay)
+    line = (
+        "if [ {} = a ]; then rm -r empty; mkdir empty; else cat $(echo data)/b; ls empty; fi; touch {}.out",
+        "a b",
+    )
+    os.mkdir("empty")
+    assert run(*line).out == "2\n"
+    write_files({"data/b": "4\n", "empty/new": ""})
+    assert plan(*line) == "data/b, empty/new"
+
+
+def test_a_file_counts_from_the_run_whose_items_first_open_it():
+    command = "cat $(echo data)/$(echo {})"
+    run(command, "a")
+    write_files({"data/b": "3\n"})
+    assert run(command, "a b").out == run(command, "a b").out == "1\n3\n"
+    write_files({"data/b": "2\n"})
+    assert plan(command, "a b") == "data/b"
+
+
+def test_an_items_own_file_counts_for_all_if_another_item_opens_it():
+    line = "cat {} $(echo data)/a", "data/a data/b"
+    run(*line)
+    write_files({"data/a": "3\n"})
+    assert plan(*line) == "data/a"
+
+
+def test_any_edit_is_refused_once_an_items_opens_were_not_all_seen():
+    events = int(Path("/proc/sys/fs/inotify/max_queued_events").read_text())
+    flood = f"for n in $(seq {events}); do : <data/a <data/b; done"
+    line = f"if [ {{}} = flood ]; then {flood}; fi", "calm flood"
+    assert run(*line).code == 0
+    write_files({"settings": "y\n", "new": ""})
+    assert plan(*line) == "settings"
+    assert "after a change to new, settings." in run(*line, "--if-changed", "restart").err
+
+
+def test_no_checkpoint_belongs_to_a_project():
+    assert (
+        zlb_run("--project", "--checkpoint", "data/first.db", "head -c 1100000 /dev/zero #", ":::", "a").code
+        == 0
+    )
+    write_files({"data/page": "x" * 4096, "data/a.output": "", "data/first.db-journal": ""})
+    assert os.path.isdir("data/first.db.output")
+    assert run("ls", "data").out.split() == ["a", "a.output", "b", "page"]
 
 
 @pytest.mark.parametrize("is_detached", [False, True])
@@ -56,12 +146,10 @@ def test_the_changes_of_the_job_itself_do_not_count(is_detached):
         "0\ndata/a\ndata/b\n",
     )
     os.utime("moved", (1, 1))
-    assert plan(*line) == ([], "")
+    assert plan(*line) == []
     write_files({"data/a": "new\n", "log": "edited\n", "moved": "edited\n"})
     os.remove("link")
-    assert plan(*line) == (["sh work.sh data/a"], "link, log, moved")
-    write_files({"settings": "y\n"})  # the script names it, and has changed only its mode
-    assert "before a change to the file settings" in run(*line).err
+    assert plan(*line) == ["sh work.sh data/a"]
     write_files({"work.sh": ""})
     assert "before a change to the script work.sh" in run(*line).err
 
@@ -113,8 +201,7 @@ def test_a_map_follows_paths_and_links_among_its_arguments(caplog):
         write_files({"data/a": "3\n", "settings": ""})
         caplog.clear()
         assert list(grid.map(Path.read_text, paths, checkpoint="c.db")) == ["3\n", "2\n"]
-    (warning,) = caplog.messages
-    assert "has changed in settings. " in warning
+    assert not caplog.messages
 
 
 def test_a_deleted_output_is_no_change_to_the_project_after_other_changes_were_accepted():
@@ -122,7 +209,7 @@ def test_a_deleted_output_is_no_change_to_the_project_after_other_changes_were_a
     run(*line)
     run(*line, "--if-changed", "reuse")
     os.remove("a.out")
-    assert "the project has changed" not in run(*line).err
+    assert run(*line).code == 0
     assert Path("a.out").read_text() == "1\n"
 
 
@@ -132,7 +219,7 @@ def test_an_item_that_appends_to_its_file_runs_again_only_if_that_gets_other_con
     os.utime("data/b", (1, 1))
     for text in ("corrected\n", "1\n"):
         write_files({"data/a": text})
-        assert "has changed" not in run(*line).err
+        assert run(*line).code == 0
         assert [Path("data", name).read_text() for name in "ab"] == [f"{text}more\n", "2\nmore\n"]
 
 

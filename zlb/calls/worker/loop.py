@@ -14,7 +14,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import cached_property, partial
 from importlib import import_module
 from types import FrameType, ModuleType
@@ -363,6 +363,9 @@ class WorkerLoop:
         self._program.apply(settings, modules)
         if settings and files and self._work_directory.project:
             self._program.observe_paths(settings, self._work_directory.project)
+        if settings:
+            self._program.observe_reads(settings, self._work_directory if files else None, bool(initializer))
+        reads = self._program.reads
         self._has_modules = bool(modules)
         self._module_count = 0
         if files:
@@ -370,8 +373,13 @@ class WorkerLoop:
             self._own_files |= list_writing() - open_before
         self._program.apply_variables()
         random_states = generator_draws.read_library_states() if initializer else {}
-        with self._program.filters.noting():
+        with (
+            self._program.filters.noting(),
+            reads.around_initializer() if reads and initializer else nullcontext(),
+        ):
             self._loader.initialize(initializer)
+        if reads:
+            reads.note_common()
         if initializer and not self._is_ready:
             generator_draws.watch_libraries("the initializer", random_states)
         self._program.note_set_up(settings, replacements)

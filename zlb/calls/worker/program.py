@@ -7,7 +7,7 @@ import os
 import pickle
 import stat
 import sys
-from collections.abc import Container, Iterator, Mapping, Sequence, Sized
+from collections.abc import Collection, Iterator, Mapping, Sequence, Sized
 from contextlib import AbstractContextManager, chdir, contextmanager, nullcontext, suppress
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -36,13 +36,14 @@ from zlb.workspace.notices import notices, result_format
 
 if TYPE_CHECKING:
     from zlb.calls.exchange.log_records import LogForwarder
-    from zlb.calls.program.common.read_reports import ReadReporter
+    from zlb.calls.program.common.read_reports import BatchReads
     from zlb.calls.worker.activation import ItemEnvironment
     from zlb.calls.worker.left_state import LeftState
     from zlb.calls.worker.lookups import Lookups
     from zlb.workspace.directory.left_files import LeftFiles
     from zlb.workspace.directory.path_observer import PathObserver
     from zlb.workspace.directory.project_copy import ProjectCopy
+    from zlb.workspace.directory.work_directory import WorkDirectory
     from zlb.workspace.project_paths import ProjectPaths
 
 
@@ -112,7 +113,8 @@ class WorkerProgram:
         self.observer: PathObserver | None = None
         self._report_paths_to = ""
         self.left_files: LeftFiles | None = None
-        self._reads: ReadReporter | None = None
+        self.reads: BatchReads | None = None
+        """Set once the program has a checkpoint or an initializer."""
         self._lookups: Lookups | None = None
         self.filters = CallFilters()
         stop_search_below(os.path.dirname(scratch))
@@ -228,27 +230,33 @@ class WorkerProgram:
             self._finder.check_origin(name, getattr(sys.modules[name], "__file__", None) or self._modules)
         self._changes = settings.variables
         self.filters.wanted = settings.warning_filters
-        if settings.reports_reads and not (self._reads or settings.returns_data):
-            from zlb.calls.program.common.read_reports import ReadReporter
 
-            self._reads = ReadReporter(self._scratch)
+    def observe_reads(
+        self, settings: Settings, directory: WorkDirectory | None, has_initializer: bool
+    ) -> None:
+        if settings.returns_data or not (settings.reports_reads or settings.reports_opens or has_initializer):
+            return
+        from zlb.calls.program.common.read_reports import BatchReads, ReadReporter
+
+        reads = self.reads = self.reads or BatchReads()
+        if settings.reports_reads and reads.audit is None:
+            reads.audit = ReadReporter(self._scratch)
+        if settings.reports_opens and directory:
+            reads.opens = directory.watch_opens()
 
     @property
     def surrounds_calls(self) -> bool:
         """Whether `around_calls` does anything. Most batches save its time."""
-        return bool(self.filters.wanted or self._reads)
+        return bool(self.filters.wanted or (self.reads and (self.reads.audit or self.reads.opens)))
 
     @contextmanager
-    def around_calls(self, values: Sized, failed: Container[int]) -> Iterator[None]:
+    def around_calls(self, values: Sized, failed: Collection[int]) -> Iterator[None]:
         """Surround the calls of a batch, which fill `values` and `failed`."""
-        if self._reads:
-            self._reads.begin(values)
-        try:
-            with self.filters.applying() if self.filters.wanted else nullcontext():
-                yield
-        finally:
-            if self._reads:
-                self._reads.report(failed)
+        with (
+            self.reads.around_calls(values, failed) if self.reads else nullcontext(),
+            self.filters.applying() if self.filters.wanted else nullcontext(),
+        ):
+            yield
 
     def _is_same_machine(self, settings: Settings) -> bool:
         return not self._is_confined and (is_at_home() or settings.machine == identify_machine())

@@ -127,7 +127,7 @@ def read_run(ctx: click.Context) -> CommandRun:
         if isinstance(error, ZlbError):
             raise
         raise click.UsageError(str(error)) from None
-    return CommandRun(plan, items, options, [source.path for source in lists if source.path])
+    return CommandRun(plan, items, options)
 
 
 def _settle_options(ctx: click.Context, words: Sequence[str]) -> None:

@@ -67,8 +67,6 @@ class CommandRun(NamedTuple):
     plan: CommandPlan
     items: Iterable[Item]
     options: RunOptions
-    item_lists: Sequence[str] = ()
-    """The files from which the items were read."""
 
     def list_labels(self) -> set[str] | None:
         """Return the items as the journal names them; None if they arrive during the run."""
@@ -103,7 +101,7 @@ class CommandRows:
         can_reach: CanReach | None = None,
         tokens: SharingTokens | None = None,
     ) -> None:
-        self._plan, self._items, self._options, self._item_lists = run
+        self._plan, self._items, self._options = run
         self._is_remote = require_directory is not None
         tokens = tokens or SharingTokens()  # a local run leaves none
         self._directories = DirectoryChoice(
@@ -201,17 +199,6 @@ class CommandRows:
         else:
             named = self._locate(self._plan.common_inputs)
         return [*named, *map(_shorten, found.settings + found.data)]
-
-    def list_exempt(self) -> Iterator[str]:
-        """Yield the files that concern one item, or zlb itself: its lists, redirections and ignore file."""
-        from zlb.workspace.project.ignored_names import IGNORE_FILE
-
-        assert self._plan.project is not None
-        yield os.path.join(self._plan.project.root, IGNORE_FILE)
-        yield from ("/dev/stdin", "/dev/stdout", "/dev/stderr", *self._item_lists)
-        if isinstance(self._items, Sized):
-            for number, item in enumerate(self._items, 1):
-                yield from self._locate(self._plan.list_own_inputs(item, number))
 
     def list_sources(self) -> list[str]:
         return list(map(_shorten, self._plan.script_files.sources))

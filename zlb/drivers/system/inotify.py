@@ -5,6 +5,7 @@ import struct
 import sys
 import threading
 import weakref
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
 from zlb.green_threads import close_descriptor
@@ -14,6 +15,8 @@ IN_CLOSE_WRITE = 0x8
 IN_ONESHOT = 0x8000_0000
 IN_OPEN = 0x20
 IN_Q_OVERFLOW = 0x4000
+IN_MOVED_FROM = 0x40
+IN_DELETE = 0x200
 IN_ISDIR = 0x40000000
 REPLACING = 0x2C0
 """An entry was deleted or moved, or another one was moved to its name."""
@@ -43,6 +46,15 @@ class _Inotify:
             return os.read(self._descriptor, 1 << 16)
         except BlockingIOError:
             return b""
+
+    def _list_events(self) -> Iterator[tuple[int, int, str]]:
+        """Yield the watch descriptor, the mask and the name of each waiting event."""
+        while events := self._take_events():
+            position = 0
+            while position < len(events):
+                watch, mask, _, size = _EVENT.unpack_from(events, position)
+                position += _EVENT.size + size
+                yield watch, mask, os.fsdecode(events[position - size : position].rstrip(b"\0"))
 
 
 class DirectoryWatch(_Inotify):
@@ -91,21 +103,55 @@ class DirectoryWatch(_Inotify):
             return None
         names = set()
         is_complete = True
-        while events := self._take_events():
-            position = 0
-            while position < len(events):
-                watch, mask, _, size = _EVENT.unpack_from(events, position)
-                position += _EVENT.size + size
-                if watch not in self._prefixes:
-                    is_complete &= not mask & IN_Q_OVERFLOW
-                elif size and mask != IN_OPEN | IN_ISDIR:
-                    name = self._prefixes[watch] + os.fsdecode(
-                        events[position - size : position].rstrip(b"\0")
-                    )
-                    names.add(name)
-                    is_complete &= not (mask & REPLACING and f"{name}/" in self._watches)
-                elif mask & GONE:
-                    is_complete = False
+        for watch, mask, child in self._list_events():
+            if watch not in self._prefixes:
+                is_complete &= not mask & IN_Q_OVERFLOW
+            elif child and mask != IN_OPEN | IN_ISDIR:
+                name = self._prefixes[watch] + child
+                names.add(name)
+                is_complete &= not (mask & REPLACING and f"{name}/" in self._watches)
+            elif mask & GONE:
+                is_complete = False
+        return names if is_complete else None
+
+
+class OpenWatch(_Inotify):
+    """Names the entries of some directories that any process has opened or moved away."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._prefixes: dict[int, str] = {}
+        """By watch descriptor."""
+        self.is_stale = True
+        """Whether a directory has gone or moved, so that `set_directories` is needed again."""
+
+    def set_directories(self, paths: Mapping[str, str]) -> None:
+        """Take each directory by the prefix that the names of its entries get."""
+        self._prefixes = {}
+        self.is_stale = False
+        for prefix, path in paths.items():
+            if sys.platform == "linux" and self._descriptor >= 0:
+                events = IN_OPEN | IN_MOVED_FROM | IN_DELETE
+                watch = self._libc.inotify_add_watch(self._descriptor, os.fsencode(path), events)
+                self._prefixes[watch] = prefix
+                if watch < 0:  # see `DirectoryWatch.add`
+                    self._close()
+                    self._descriptor = -1
+
+    def take_names(self) -> set[str] | None:
+        """Return those since the last call, with the prefixes of opened directories; None if they are unknown."""
+        if self._descriptor < 0:
+            return None
+        names = set()
+        is_complete = True
+        for watch, mask, name in self._list_events():
+            if watch not in self._prefixes:
+                is_complete &= not mask & IN_Q_OVERFLOW
+            elif mask in (IN_OPEN, IN_MOVED_FROM) or (mask == IN_OPEN | IN_ISDIR and not name):
+                names.add(self._prefixes[watch] + name)
+            elif not mask & IN_OPEN and mask != IN_DELETE:
+                self.is_stale = True
+        self.is_stale |= not is_complete
         return names if is_complete else None
 
 

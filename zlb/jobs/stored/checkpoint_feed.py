@@ -47,11 +47,14 @@ class CheckpointFeed:
         self._journal = JournalWriter(job)
         self._written: set[str] = set()
         """The names of the outputs since the last commit."""
-        self._reads = ReadFiles(reader.destination.directory, reader.destination.began_wall_ns)
+        destination = reader.destination
         self._store = CheckpointDatabase(path)
         try:
-            self._version = self._find_version(CodeVersion.decode(0, reader.destination.version))
-            self._store.use_version(self._version.number)
+            submitted = CodeVersion.decode(0, destination.version)
+            self._version = self._find_version(submitted)
+            self._store.use_version(self._version.number, submitted.forms[-1])
+            place = destination.directory, destination.project_root
+            self._reads = ReadFiles(self._store, self._version, *place, destination.began_wall_ns)
             for key in stored_keys:
                 self._store.claim(key)
         except BaseException:
@@ -66,7 +69,7 @@ class CheckpointFeed:
         for version in store.versions:
             is_same = all(version.parts.get(name, digest) == digest for name, digest in ours.parts.items())
             is_same &= all(version.inputs.get(name) == ours.inputs.get(name) for name in (BASELINE, RESTART))
-            if is_same and ours.forms[-1] in version.forms:
+            if is_same and ours.forms[-1][:3] in (form[:3] for form in version.forms):
                 return version
         ours.number = max(store.counts, default=0) + 1
         ours.last_run = max((version.last_run for version in store.versions), default=0) + 1
@@ -139,7 +142,7 @@ class CheckpointFeed:
             version.inputs |= {VARIABLE + name: [DIFFERED] for name in reports.differing}
             version.inputs |= describe_warning(reports)
             version.inputs |= describe_reported(reports.sources, version.inputs)
-        self._reads.add_to(version.inputs)
+        self._reads.update_version()
         exempt_outputs(version.inputs, self._reader.destination.directory, self._written)
         self._written.clear()
         self._store.write_version(version)

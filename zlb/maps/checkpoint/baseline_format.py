@@ -4,7 +4,6 @@ A baseline may have 200,000 files and changes with each delivery, so it has a ta
 `BaselineEntry` is a text in its column `digest`:
 
     DIGEST                       ORIGINAL; the text is empty if there was no such file
-    differs among the results    MIXED
     job:DIGEST:SIGNATURE         DELIVERED; a link has no signature, and a deleted file has neither part
 
 A further row with an empty name shows that the baseline exists, even if its project is empty.
@@ -25,7 +24,6 @@ from msgspec import Struct
 from zlb.maps.checkpoint.code_versions import BASELINE, CodeVersion
 from zlb.maps.checkpoint.store import CheckpointDatabase
 
-_MIXED_TEXT = "differs among the results"
 _DELIVERED_PREFIX = "job:"
 _ROOT_NAME = ""
 _ITEM_MARK = "project"
@@ -43,8 +41,6 @@ class BaselineKind(Enum):
     """The user has left the file so, and the stored results were computed with that."""
     DELIVERED = auto()
     """The job itself has written or deleted the file."""
-    MIXED = auto()
-    """The stored results were computed with different contents of the file, so no contents match them all."""
 
 
 class BaselineEntry(Struct, frozen=True, gc=False):
@@ -66,8 +62,6 @@ class ItemFiles(NamedTuple):
 
 
 def encode_entry(entry: BaselineEntry) -> str:
-    if entry.kind is BaselineKind.MIXED:
-        return _MIXED_TEXT
     digest = entry.digest or ""
     if entry.kind is BaselineKind.ORIGINAL:
         return digest
@@ -77,8 +71,6 @@ def encode_entry(entry: BaselineEntry) -> str:
 
 
 def decode_entry(text: str) -> BaselineEntry:
-    if text == _MIXED_TEXT:
-        return BaselineEntry(BaselineKind.MIXED)
     if not text.startswith(_DELIVERED_PREFIX):
         return BaselineEntry(BaselineKind.ORIGINAL, text or None)
     digest, _, signature = text.removeprefix(_DELIVERED_PREFIX).partition(":")

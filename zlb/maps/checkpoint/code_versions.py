@@ -10,11 +10,11 @@ import json
 import logging
 import os
 import sys
-from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from hashlib import sha256
+from itertools import starmap
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,18 +23,17 @@ from zlb.calls.program.submitter.digests import (
     FUNCTION,
     MODULE,
     ArgumentWalk,
-    Cache,
     Move,
-    RowDigest,
     ValueWalk,
     digest_files,
 )
 from zlb.calls.program.submitter.own_code import digest_code, digest_sources
+from zlb.calls.program.submitter.syntax_digests import PYTHON, SyntaxArgumentWalk, SyntaxWalk
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import list_some
 from zlb.drivers.system.this_process import DirectoryReader
-from zlb.maps.checkpoint.watched_sources import SOURCE, describe_sources, locate_source
-from zlb.maps.older.digests import LEGACY_WALK, AnnotatedWalk, LegacyWalk
+from zlb.maps.checkpoint.watched_sources import SOURCE, describe_sources, find_edited_source, locate_source
+from zlb.maps.older.digests import LEGACY_WALK, AnnotatedWalk, LegacyWalk, infer_python
 
 NAMED_MAX = 5
 ORDER, CONTENTS = "the order of a dict", "the contents of common files"
@@ -53,12 +52,15 @@ WALKS: dict[str, type[ValueWalk]] = {
     "code": ValueWalk,
     "code on 3.14": ValueWalk,
     "arguments": ArgumentWalk,
+    "syntax": SyntaxWalk,
+    "syntax of arguments": SyntaxArgumentWalk,
 }
-CODE_WALK = "code"
-"""The name under which today's `ValueWalk` is stored."""
+"""By their stored names. New keys come from the last two."""
 if sys.version_info[:2] == (3, 14):
     WALKS["code"] = AnnotatedWalk
-    CODE_WALK = "code on 3.14"
+
+Closest = list[tuple["CodeVersion", set[str]]]
+"""Stored versions, the latest first, each with the parts in which it is known to differ from today's code."""
 
 log = logging.getLogger("zlb")
 
@@ -85,6 +87,12 @@ class KeyForm(NamedTuple):
     folder: str = ""
     checkpoint: str = ""
     """Where the script and the checkpoint were. Empty if that is not known."""
+    python: str = ""
+    """Its version, as in `PYTHON`; empty if it is another one, or not known."""
+
+    @property
+    def is_of_syntax(self) -> bool:
+        return issubclass(WALKS[self.walk], SyntaxWalk)
 
     def find_move(self, today: KeyForm) -> Move | None:
         """Return how the project has moved since. The same checkpoint for another project is no move."""
@@ -126,6 +134,15 @@ class CodeVersion:
         """Whether it was begun in a checkpoint of format 1."""
         return any(WALKS[form.walk] is LegacyWalk for form in self.forms)
 
+    @property
+    def is_foreign(self) -> bool:
+        """Whether another Python may have made its `parts`, so that those with code differ without an edit."""
+        return self.forms[-1].python != PYTHON
+
+    @property
+    def sources(self) -> dict[str, list[str]]:
+        return {name: record for name, record in self.inputs.items() if name.startswith(SOURCE)}
+
     def note_shared(self, names: Iterable[str]) -> bool:
         """Add to `shared_outputs`. Return whether any name is new."""
         added = set(names).difference(self.shared_outputs)
@@ -145,11 +162,10 @@ class CurrentCode:
     def __init__(self, code: Mapping[str, object], version: str | None, path: str | os.PathLike[str]) -> None:
         self._code = {**code, VERSION: version}
         self._is_vouched = version is not None
-        self.form = KeyForm(
-            "arguments" if self._is_vouched else CODE_WALK, _find_folder(), os.path.realpath(path)
-        )
+        walk = "syntax of arguments" if self._is_vouched else "syntax"
+        self.form = KeyForm(walk, _find_folder(), os.path.realpath(path), PYTHON)
         self._walks: dict[tuple[type[ValueWalk], Move | None], ValueWalk] = {}
-        self.walk = self._walk_code(ValueWalk, None)
+        self.walk = self._walk_code(SyntaxWalk, None)
         self.parts = self._list_parts(self.walk)
         self.has_other_files = False
         """Whether stored results go unused because the common files have changed."""
@@ -160,7 +176,7 @@ class CurrentCode:
             steps: dict[str, Callable[[], None]] = {
                 name: partial(walk.add, name, value) for name, value in self._code.items()
             }
-            if kind is ValueWalk:
+            if kind in (ValueWalk, SyntaxWalk):
                 steps["a special method"] = walk.add_wrapped_methods
                 steps["a context variable"] = walk.add_context_values
             for name, step in steps.items():
@@ -193,7 +209,9 @@ class CurrentCode:
         """A part comes or goes only with a change to another, or because a module has been imported meanwhile."""
         form = version.forms[-1]
         known = version.parts
-        kind = ValueWalk if WALKS[form.walk] is ArgumentWalk else WALKS[form.walk]
+        kind = WALKS[form.walk]
+        if issubclass(kind, ArgumentWalk):
+            kind = SyntaxWalk if form.is_of_syntax else ValueWalk
         changes = []
         for move in {None, form.find_move(self.form)}:
             parts = self._list_parts(self._walk_code(kind, move))
@@ -231,7 +249,12 @@ class CurrentCode:
         self, stored: Sequence[CodeVersion], counts: Mapping[int, int], if_changed: str, name: str
     ) -> CodeVersion:
         """Return the version to go on with, brought up to date. `stored` begins with the latest."""
-        changes = [self._list_changes(version) for version in stored]
+        for version in stored:
+            version.forms = [
+                form._replace(python=form.python or infer_python(form.walk, version.sources))
+                for form in version.forms
+            ]
+        changes = [self._list_changes(version) + self._list_unrecorded(version) for version in stored]
         serious = [[part for part in parts if part not in (ORDER, CONTENTS)] for parts in changes]
         unreached: list[list[str]] = [[] for _ in stored]
         if [] not in serious and if_changed == "error":
@@ -250,19 +273,76 @@ class CurrentCode:
                 version.parts = {}
             version.parts |= self.parts | kept
         elif stored and if_changed == "error":
-            raise CodeChanged(name, serious[0])
+            closest = stored.index(self._select_closest(stored, serious)[0][0])
+            raise CodeChanged(name, self._name_changes(stored[closest], serious[closest]))
         elif stored and if_changed == "reuse":
-            version = stored[0]
+            version = self._decide_tie(self._select_closest(stored, serious), counts, name)
             version.parts = self.parts
         else:
             if stored:
-                log.warning(
-                    RESTARTED, name, list_some(serious[0], NAMED_MAX), f"{counts[stored[0].number]:,}"
-                )
+                named = list_some(self._name_changes(stored[0], serious[0]), NAMED_MAX)
+                log.warning(RESTARTED, name, named, f"{counts[stored[0].number]:,}")
             version = CodeVersion(max(counts, default=0) + 1, parts=self.parts)
         self._note_run(version, reuses=if_changed == "reuse")
         version.last_run = stored[0].last_run + 1 if stored else 1
         return version
+
+    @cached_property
+    def _code_parts(self) -> set[str]:
+        """The parts that hold some of the user's code, which the two walks digest differently."""
+        others = self._list_parts(self._walk_code(ValueWalk, None))
+        return {name for name, digest in self.parts.items() if others.get(name) != digest}
+
+    def _name_changes(self, version: CodeVersion, changes: Sequence[str]) -> Sequence[str]:
+        code = [part for part in changes if version.is_foreign and part in self._code_parts]
+        if not code:
+            return changes
+        certain = [part for part in changes if part not in code]
+        return [*certain, f"the version of Python, or to {list_some(code, NAMED_MAX)}"]
+
+    def _select_closest(self, stored: Sequence[CodeVersion], changes: Sequence[Sequence[str]]) -> Closest:
+        """Leave out each version that differs from today's code in all that another does, and in more."""
+        if len(stored) == 1:
+            return [(stored[0], set())]
+        own = self._code_parts | self.walk.data_parts
+        uncompared = self._code_parts if any(version.is_foreign for version in stored) else set()
+        differences = [
+            {*parts, *(own - version.parts.keys())} - uncompared
+            for version, parts in zip(stored, changes, strict=True)
+        ]
+        pairs = zip(stored, differences, strict=True)
+        return [
+            (version, names) for version, names in pairs if not any(others < names for others in differences)
+        ]
+
+    def _decide_tie(self, closest: Closest, counts: Mapping[int, int], name: str) -> CodeVersion:
+        """Return the version that `reuse` continues: the latest, unless another may have today's results as well."""
+        versions = [version for version, _ in closest]
+        differences = {list_some(sorted(names), NAMED_MAX) for _, names in closest}
+        why = f"they differ from this program in {' or in '.join(sorted(differences))}. Take back one of these changes"
+        if len(differences) == 1:
+            why = "Python has changed. Run the program once with the former Python, which converts them"
+            unedited = [one for one in versions if not any(starmap(find_edited_source, one.sources.items()))]
+            has_foreign = any(version.is_foreign for version in unedited or versions[:1])
+            versions = (unedited or versions) if has_foreign and self._code_parts else versions[:1]
+        if len(versions) == 1:
+            return versions[0]
+        sizes = " and ".join(f"{counts[version.number]:,}" for version in versions)
+        text = f"{name} has {sizes} results of different code, and zlb cannot tell which to reuse: {why}"
+        raise ZlbError(f'{text}, or pass if_changed="restart"', ExitCode.USAGE)
+
+    def _list_unrecorded(self, version: CodeVersion) -> list[str]:
+        """Return what may have been edited unnoticed, if a release before 0.5.0 has stored no sources."""
+        if version.sources or version.forms[-1].is_of_syntax or self._is_vouched:
+            return []
+        unknown = self.walk.method_parts - version.parts.keys()
+        modules = {name for name in self.walk.modules if isinstance(name, str)}
+        partly_compared = modules - self.walk.sources - {"__main__"}  # workers do not import the script
+        unknown |= describe_sources(partly_compared, {}).keys()
+        if WALKS[version.forms[-1].walk] is LegacyWalk:
+            legacy = self._walk_code(LegacyWalk, None)
+            unknown |= legacy.opaque_parts.keys() | (self.walk.data_parts - legacy.parts.keys())
+        return [f"{name} (which it has not recorded)" for name in sorted(unknown)]
 
     def restart(self, former: CodeVersion, counts: Mapping[int, int]) -> CodeVersion:
         """Return a new version of today's code, for other inputs than those of `former`."""
@@ -273,12 +353,18 @@ class CurrentCode:
 
     def _note_run(self, version: CodeVersion, reuses: bool) -> None:
         """Add today's salt and form. A run that `reuses` accepts the results for all other common files."""
+        if version.forms and not version.forms[-1].is_of_syntax:
+            unedited = (
+                name for name, record in version.sources.items() if not find_edited_source(name, record)
+            )
+            version.inputs |= describe_sources((name.removeprefix(SOURCE) for name in unedited), {})
         salt = self.parts[CONTENTS]
         accepted = version.salts.setdefault(salt, [])
         if reuses:
             accepted[:] = [other for other in reversed(version.salts) if other != salt]
         # A checkpoint of format 1 does not say where it was, so it is taken to have stayed in place.
-        earlier = [form if form.folder else self.form._replace(walk=form.walk) for form in version.forms]
+        here = {"folder": self.form.folder, "checkpoint": self.form.checkpoint}
+        earlier = [form if form.folder else form._replace(**here) for form in version.forms]
         version.forms = [*(form for form in earlier if form != self.form), self.form]
 
     def _report_doubts(
@@ -286,7 +372,6 @@ class CurrentCode:
     ) -> None:
         """Warn about what may make the results of a matching version stale."""
         salt = self.parts[CONTENTS]
-        is_legacy = WALKS[version.forms[-1].walk] is LegacyWalk
         if CONTENTS not in changes and version.parts[CONTENTS] != salt:  # format 1 lacks some of the files
             version.salts.setdefault(salt, []).append(version.parts[CONTENTS])
         if is_accepted:
@@ -299,57 +384,10 @@ class CurrentCode:
                 )
         elif ORDER in changes:
             log.warning("reusing %s, although a dict that the function uses has another order", name)
-        unknown = {} if self._is_vouched else dict(self.walk.opaque_parts)
-        if is_legacy:
-            legacy = self._walk_code(LegacyWalk, None)
-            unknown |= legacy.opaque_parts
-            unknown |= dict.fromkeys(self.walk.data_parts - legacy.parts.keys(), "")
-        has_sources = any(record.startswith(SOURCE) for record in version.inputs)
-        if not (has_sources or self._is_vouched):  # nothing else would show an edit to these
-            unknown |= dict.fromkeys(self.walk.method_parts - version.parts.keys(), "")
-            modules = {name for name in self.walk.modules if isinstance(name, str)}
-            partly_compared = modules - self.walk.sources - {"__main__"}  # workers do not import the script
-            unknown |= dict.fromkeys(describe_sources(partly_compared, {}), "")
-        if unknown:
+        if (unknown := self.walk.opaque_parts) and not self._is_vouched:
             text = "reusing %s, although %s cannot be compared with the run that wrote it. %s"
             remedy = 'If that is right, pass if_changed="reuse" or vouch for the code with version=.'
             log.warning(text, name, list_some(sorted(unknown), NAMED_MAX), remedy)
-
-
-class RowKeys:
-    """The maker of the digests under which the results of calls are stored."""
-
-    def __init__(self, version: CodeVersion, current: CurrentCode) -> None:
-        salt = current.parts[CONTENTS]
-        ways = [
-            (WALKS[form.walk], move)
-            for form in version.forms[::-1]
-            for move in (None, form.find_move(current.form))
-        ]
-        self._ways = [
-            (kind, bytes.fromhex(other), move)
-            for other in (salt, *version.salts[salt])
-            for kind, move in dict.fromkeys(ways)
-        ]
-        """Today's comes first."""
-        self._caches: defaultdict[object, Cache] = defaultdict(Cache)
-        self.has_others = len(self._ways) > 1
-
-    def digest(self, row: Sequence[object]) -> RowDigest:
-        """Return the digest under which a new result is stored."""
-        kind, salt, _ = self._ways[0]
-        return kind.digest_row(row, self._caches[kind, None], salt)
-
-    def list_others(self, rows: Iterable[Sequence[object]]) -> Iterator[RowDigest]:
-        """Yield the digests under which earlier runs may have stored the result for any of these rows."""
-        for index, row in enumerate(rows):
-            ways = self._ways if index else self._ways[1:]
-            for kind, salt, move in ways:
-                try:
-                    digest = kind.digest_row(row, self._caches[kind, move], salt, move)
-                except Exception:  # noqa: BLE001 - then no run can have stored it in that way
-                    continue
-                yield digest
 
 
 def _find_folder() -> str:

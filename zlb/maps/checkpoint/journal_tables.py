@@ -21,10 +21,11 @@ from zlb.core.formats import MAP_CHECKPOINT
 from zlb.core.job_summary import WHOLE_PAGE, Attempt, JobSummary, PageQuery
 from zlb.core.limits import JOURNAL_PAGE_BYTES_MAX, JOURNAL_SEARCH_SPAN
 from zlb.drivers.system.private_files import create_file
+from zlb.workspace.inputs.checkpoint_files import APPLICATION_ID
 
 FORMAT = MAP_CHECKPOINT
-"""A journal of its own has the same version, and no results."""
-APPLICATION_ID = int.from_bytes(b"zlbm")
+JOURNAL_VERSION = 2
+"""That of a journal without results. Format 3 has changed only those."""
 BUSY_S = 30.0
 """How long a reader waits for a commit, and the reverse."""
 RELOCK_S = 0.15
@@ -137,7 +138,7 @@ def open_journal_file(path: Path, is_durable: bool = False) -> sqlite3.Connectio
         (version,) = db.execute("PRAGMA user_version").fetchone()
         FORMAT.check(version, path)
         if not version:
-            marks = f"PRAGMA application_id = {APPLICATION_ID}", f"PRAGMA user_version = {FORMAT.version}"
+            marks = f"PRAGMA application_id = {APPLICATION_ID}", f"PRAGMA user_version = {JOURNAL_VERSION}"
             for statement in ("BEGIN", *marks, *JOURNAL_SCHEMA):
                 db.execute(statement)
     except BaseException:

@@ -7,7 +7,7 @@ journal is committed with them.
 import logging
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -18,10 +18,11 @@ from zlb.core.humanize import escape_controls
 from zlb.core.job_summary import JobSummary
 from zlb.drivers.system.batched_flushes import sync_outputs
 from zlb.maps.checkpoint.code_versions import CodeChanged, CurrentCode
+from zlb.maps.checkpoint.foreign_results import ForeignResults
 from zlb.maps.checkpoint.journal_tables import JournalWriter
 from zlb.maps.checkpoint.map_keys import COMMON_FILES, MapCode, MapKeys, Row
 from zlb.maps.checkpoint.own_outputs import omit_own_outputs, select_patterns
-from zlb.maps.checkpoint.read_files import ReadFiles
+from zlb.maps.checkpoint.read_files import LINK, ReadFiles, list_changed_reads
 from zlb.maps.checkpoint.result_keys import make_rows
 from zlb.maps.checkpoint.saved_deliveries import add_delivery, add_job
 from zlb.maps.checkpoint.store import CheckpointDatabase, StoredRow
@@ -68,9 +69,9 @@ class MapCheckpoint(MapKeys, ResultWriter):
         """Whether an item runs that may have run before under another key."""
         self._is_handed_over = False
         self._warned: set[str] = set()
-        self._reads = ReadFiles(self._directory, time.time_ns())
-        if code.program and code.watches_reads:
-            code.program.observe_reads()
+        began_wall_ns = time.time_ns()
+        if code.program:
+            code.observe_reads(code.program)
         self._recorder: Recorder | None = None
         self._uncommitted: list[int] = []
         """The positions in its record of the deliveries that the open transaction has."""
@@ -84,7 +85,12 @@ class MapCheckpoint(MapKeys, ResultWriter):
             shared = {name for version in store.versions for name in version.shared_outputs}
             self._former_logs = {name for name in shared if Path(self._directory, name).exists()}
             self._expects_matches = self.version.number in store.counts and not self._current.has_other_files
-            store.use_version(self.version.number)
+            store.use_version(self.version.number, self._current.form)
+            self._foreign = ForeignResults(store, self.version, code.key, if_changed)
+            root = self._project.root if self._project else ""
+            self._reads = ReadFiles(store, self.version, self._directory, root, began_wall_ns)
+            if if_changed == "reuse":
+                self._reads.store_records(self._list_changed_reads(), replaces=True)
             self._baseline = self._open_baseline()
             if not is_read_only:
                 store.write_version(self.version)
@@ -111,16 +117,22 @@ class MapCheckpoint(MapKeys, ResultWriter):
             versions = self._project.select_unchanged(store)
         self.choose_version(versions, store.counts, if_changed, store.name)
         self.version.last_run = last_run + 1
-        if self._project and self._hooks and if_changed == "error":
-            edited = self._project.list_common_edits(store, self.version, self._hooks.list_exempt)
-            if edited:
-                raise CodeChanged(store.name, [escape_controls(FILE + name) for name in edited])
+        if (
+            self._project
+            and if_changed == "error"
+            and (edited := self._project.list_edits(store, self.version))
+        ):
+            raise CodeChanged(store.name, [escape_controls(FILE + name) for name in edited])
+
+    def _list_changed_reads(self) -> Mapping[str, str]:
+        return list_changed_reads(self._store, self.version)
 
     def _open_baseline(self) -> ProjectBaseline | None:
         if self._project is None:
             return None
         from zlb.maps.checkpoint.project_baseline import ProjectBaseline
 
+        self._reads.store_records(dict.fromkeys(self._project.links, LINK))
         return ProjectBaseline(self._project, self._store, self.version, self._if_changed == "reuse")
 
     def hand_to_job(self, summary: JobSummary) -> None:
@@ -174,10 +186,13 @@ class MapCheckpoint(MapKeys, ResultWriter):
             matched = digest
             if digest and not stored and has_other_keys:
                 stored, matched = self._take_under_other_keys(choices[index])
+            if digest and stored:
+                self._foreign.note_found(stored, digest, matched is digest)
+            elif digest:
+                stored, matched = self._foreign.take(first + index, rows[index], digest), digest
             result = self._load(stored, digest) if stored and digest else None
-            if self._baseline and digest:
-                paths = [*digest.texts, *(file.path for file, _ in digest.files)]
-                self._baseline.note_item(paths, is_reused=result is not None)
+            if self._baseline and digest and not result:
+                self._baseline.note_repeated([*digest.texts, *(file.path for file, _ in digest.files)])
             found.append(result)
             self._matched += stored is not None
             if digest and not result:
@@ -243,8 +258,6 @@ class MapCheckpoint(MapKeys, ResultWriter):
         return bool(name) and self._if_changed == "restart"
 
     def _report_lookups(self) -> None:
-        if self._baseline:
-            self._baseline.report("--if-changed %s" if self._hooks else 'if_changed="%s"')
         if self._expects_matches and self._looked_up and not self._matched:
             count = self._store.counts[self.version.number]
             text = "no stored result matches the arguments of this map, so all calls run"
@@ -304,11 +317,10 @@ class MapCheckpoint(MapKeys, ResultWriter):
         if self._recorder and self._uncommitted:
             self._recorder.flush()
         sync_outputs(self._directory, outputs)
-        if self._inputs and (has_results or is_last):
-            records = self.version.inputs
-            has_changed = self._inputs.update(records, has_results)
-            has_changed |= self._reads.add_to(records)
-            has_changed |= is_last and self._reads.exempt_written(records)
+        if has_results or is_last:
+            has_changed = self._inputs is not None and self._inputs.update(self.version.inputs, has_results)
+            has_changed |= self._reads.update_version()
+            has_changed |= is_last and self._reads.exempt_written()
             if has_changed:
                 self._store.write_version(self.version)
         has_news = self.journal is not None and self.journal.has_news
@@ -335,8 +347,7 @@ class MapCheckpoint(MapKeys, ResultWriter):
             if self._baseline:
                 self._baseline.note_delivery(written, described)
             keys = {number: self.take_key(number) for number in range(first, first + delivery.calls)}
-            if self._inputs:
-                self._reads.note(unpacked, keys.values())
+            self._reads.note(unpacked, keys.values())
             results = list(make_rows(keys, unpacked, self.local_classes, outputs).values())
             size = sum(len(row.data) for row in results)
             if written.receipt and size > SMALL_RESULT_BYTES:

@@ -2,11 +2,13 @@
 
 import logging
 import os
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from itertools import dropwhile, filterfalse
 from typing import TYPE_CHECKING, NamedTuple
 
 from zlb.calls.client.options import Options
-from zlb.calls.program.common.numeric_settings import capture_settings, select_recorded
+from zlb.calls.program.common.numeric_settings import capture_settings, select_display, select_recorded
+from zlb.calls.program.common.warning_filters import capture_filters
 from zlb.calls.program.submitter.digests import FUNCTION, RowDigest
 from zlb.calls.program.submitter.program_tracker import ProgramTracker
 from zlb.drivers.system.this_process import DirectoryReader
@@ -16,11 +18,11 @@ from zlb.maps.checkpoint.code_versions import (
     CodeChanged,
     CodeVersion,
     CurrentCode,
-    RowKeys,
 )
 from zlb.maps.checkpoint.item_keys import KEY, ItemKeys
 from zlb.maps.checkpoint.result_keys import ResultKey
-from zlb.maps.checkpoint.watched_inputs import WatchedInputs
+from zlb.maps.checkpoint.row_keys import RowKeys
+from zlb.maps.checkpoint.watched_inputs import FILE, WatchedInputs
 from zlb.maps.input_reader import StoredResult
 from zlb.workspace.inputs.checkpoint_files import note_checkpoint
 
@@ -52,8 +54,6 @@ class CommandHooks(NamedTuple):
     """The directories of the packages that follow."""
     is_grouped: bool = False
     """Whether each item is a part of one input: a block of `--pipe`, or a group of `-n`."""
-    list_exempt: Callable[[], Iterable[str]] = tuple
-    """Returns the paths in a project whose edits do not concern all items."""
 
 
 def list_code(function: object, options: Options, program: ProgramTracker) -> dict[str, object]:
@@ -66,6 +66,10 @@ def list_code(function: object, options: Options, program: ProgramTracker) -> di
         "env": program.env.read(),
         "the outputs": set(options.outputs),
         "the numeric settings": select_recorded(settings),
+        "the options of NumPy or pandas": select_display(settings),
+        "the warning filters": repr(
+            list(dropwhile(lambda one: one[0] != "error", capture_filters()[::-1]))
+        ).encode(),
     }
 
 
@@ -74,17 +78,15 @@ class MapCode(NamedTuple):
 
     parts: dict[str, object]
     """From `list_code`."""
-    hooks: CommandHooks | None = None
-    version: str | None = None
     program: ProgramTracker | None = None
     """If it is given, its libraries, files and environment are compared too."""
+    hooks: CommandHooks | None = None
+    version: str | None = None
     key: Callable[..., object] | None = None
     project: ProjectFiles | None = None
 
-    @property
-    def watches_reads(self) -> bool:
-        """Whether the files that calls read are compared. Those of commands cannot be seen."""
-        return self.program is not None and self.version is None
+    def observe_reads(self, program: ProgramTracker) -> None:
+        program.observe_reads(self.hooks is None and self.version is None, self.project is not None)
 
 
 class MapKeys:
@@ -116,22 +118,24 @@ class MapKeys:
         """The classes of the code that were defined in a function."""
         self._digests: dict[int, RowDigest] = {}
         """Of the calls that have to run, by their number."""
+        sources = hooks.sources if hooks else ()
         if hooks:
             walk.texts = dict.fromkeys(hooks.common_inputs)
         self._project: ProjectState | None = None
         if code.project:
             from zlb.maps.checkpoint.project_baseline import ProjectState
 
-            self._project = ProjectState(
-                code.project.take_snapshot(), self._directory, code.version is not None
-            )
+            snapshot = code.project.take_snapshot()
+            self._project = ProjectState(snapshot, self._directory, code.version is not None, walk.texts)
+            walk.texts = dict.fromkeys(filterfalse(self._project.has_file, walk.texts))
+            sources = list(filterfalse(self._project.has_file, sources))
         self._inputs: WatchedInputs | None = None
-        if code.program and code.version is None:
+        if code.program and hooks is None and code.version is None:
             packages = code.program.packages
             requirements = packages.with_pins().requirements if packages else ""
             self._inputs = WatchedInputs(walk, code.program.reports, path, requirements)
         if hooks:
-            self._inputs = WatchedInputs(walk, None, path, hooks.requirements, hooks.sources, hooks.sites)
+            self._inputs = WatchedInputs(walk, None, path, hooks.requirements, sources, hooks.sites)
 
     def choose_version(
         self, stored: Sequence[CodeVersion], counts: Mapping[int, int], if_changed: str, name: str
@@ -147,12 +151,16 @@ class MapKeys:
     ) -> None:
         count = counts.get(self.version.number)
         changes = inputs.find_changes(self.version.inputs)
+        changes.used.extend(FILE + name for name in self._list_changed_reads())
         if count and changes.used and if_changed == "error":
             raise CodeChanged(name, changes.used)
         if count and (changes.used or changes.others) and if_changed == "restart":
             log.warning(RESTARTED, name, changes.describe(), f"{count:,}")
             self.version = self._current.restart(self.version, counts)
         inputs.begin_run(self.version.inputs, if_changed == "reuse" or not count, name)
+
+    def _list_changed_reads(self) -> Mapping[str, str]:
+        return {}
 
     def find(self, first: int, rows: Sequence[Row]) -> list[StoredResult | None]:
         """Return the stored result of each row, or None if the call has to run. No rows mean the end of the input."""

@@ -1,12 +1,10 @@
 """Compares a project with the one for which a checkpoint's results were computed.
 
-A user maps `analyse` over `a.csv` and `b.csv`, edits `b.csv` and `config.toml`, and resumes. zlb cannot know which
-files an item reads, so there are two rules:
+A user maps `analyse` over `a.csv` and `b.csv`, edits `b.csv`, `config.toml` and `notes.md`, and resumes.
 
 * A result records the files that its arguments name (`ItemFiles`). That of `b.csv` is therefore computed again.
-* A version of the code has a *baseline*, with a `BaselineEntry` for each file at its first run. `config.toml` differs
-  from that, and no item accounts for it. A map reuses the result of `a.csv` with a warning, unless its calls were
-  seen to read `config.toml`. Nothing shows what commands read, so their run is refused: see `list_common_edits`.
+* A version of the code has a *baseline*, with a `BaselineEntry` for each file as its latest run has sent it. Items have
+  opened `config.toml` (see `read_files.py`), so the run is refused. `notes.md` matters only if nobody could see that.
 
 The job's own deliveries update the baseline, so its outputs are no changes. `baseline_format.py` has the stored types.
 A *name* is a path relative to the project's root, and *texts* are the strings among a call's arguments.
@@ -14,10 +12,9 @@ A *name* is a path relative to the project's root, and *texts* are the strings a
 
 import logging
 import os
-import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from enum import Enum, auto
+from posixpath import splitext
 
 from zlb.core import humanize
 from zlb.maps.checkpoint.baseline_format import (
@@ -29,8 +26,11 @@ from zlb.maps.checkpoint.baseline_format import (
     encode_item_files,
 )
 from zlb.maps.checkpoint.code_versions import NAMED_MAX, RESTARTED, CodeVersion
+from zlb.maps.checkpoint.read_files import OPENED, OPENS, read_table
 from zlb.maps.checkpoint.store import CheckpointDatabase, StoredRow
 from zlb.maps.checkpoint.stored_outputs import StoredOutput, describe_output
+from zlb.maps.checkpoint.watched_sources import list_sources
+from zlb.workspace.directory.sent_entries import list_parents, parent_of
 from zlb.workspace.outputs.written_files import Written
 from zlb.workspace.parts import ProjectParts, name_from, show_name
 from zlb.workspace.project.definition import ProjectError, find_name
@@ -45,7 +45,9 @@ log = logging.getLogger("zlb")
 class ProjectState:
     """The project as a map has sent it. Paths are relative to `directory`. Raises `ProjectError`."""
 
-    def __init__(self, snapshot: ProjectSnapshot, directory: str, is_vouched: bool) -> None:
+    def __init__(
+        self, snapshot: ProjectSnapshot, directory: str, is_vouched: bool, texts: Iterable[str]
+    ) -> None:
         self._uncompared = (".py",) if is_vouched else ()
         """With `version=`, the user vouches for the code."""
         self.root = snapshot.rules.root
@@ -56,6 +58,9 @@ class ProjectState:
             """By name, of each file and link that was sent. Ignored files have none."""
         except OSError as error:
             raise ProjectError(f"the project cannot be compared with the checkpoint: {error}") from error
+        self.links = snapshot.list_links()
+        self._named = self.list_names(texts) & self.digests.keys()
+        """The files that the code mentions. It may only test whether one exists."""
 
     def list_changes(self, baseline: Mapping[str, BaselineEntry]) -> set[str]:
         """Return the names that differ from a baseline, except by the job's own doing."""
@@ -64,8 +69,6 @@ class ProjectState:
         return {name for name in compared if not self._matches(name, baseline.get(name, NO_FILE))}
 
     def _matches(self, name: str, entry: BaselineEntry) -> bool:
-        if entry.kind is BaselineKind.MIXED:
-            return False
         if entry.digest == self.digests.get(name):
             return True
         if entry.kind is BaselineKind.ORIGINAL:
@@ -87,45 +90,56 @@ class ProjectState:
         return {name: BaselineEntry(BaselineKind.ORIGINAL, self.digests.get(name)) for name in names}
 
     def select_unchanged(self, store: CheckpointDatabase) -> list[CodeVersion]:
-        """Return the versions that a restart may continue: at most the files of their stored items have changed."""
-        changes = [self._list_common_changes(store, version) for version in store.versions]
+        """Return the versions that a restart may continue."""
+        changes = [self.list_edits(store, version, is_restart=True) for version in store.versions]
         unchanged = [version for version, names in zip(store.versions, changes, strict=True) if not names]
         if changes and not unchanged:
-            names = humanize.text(humanize.list_some(sorted(changes[0]), NAMED_MAX))
+            names = humanize.text(humanize.list_some(changes[0], NAMED_MAX))
             log.warning(RESTARTED, store.name, names, f"{store.counts[store.versions[0].number]:,}")
         return unchanged
 
-    def _list_common_changes(self, store: CheckpointDatabase, version: CodeVersion) -> set[str]:
-        """Return the changed names that belong to no stored item, and so may affect them all."""
+    def list_edits(
+        self, store: CheckpointDatabase, version: CodeVersion, is_restart: bool = False
+    ) -> list[str]:
+        """Return the user's changes that may affect all stored results."""
         table = BaselineTable(store, version)
         with store.reading() as db:
             baseline = table.read(db)
-            if db is None or baseline is None:
-                return set()
-            changed = self.list_changes(baseline)
-            for files in table.read_item_files(db):
-                changed.difference_update(files.digests)
-        return changed
-
-    def list_common_edits(
-        self, store: CheckpointDatabase, version: CodeVersion, list_exempt: Callable[[], Iterable[str]]
-    ) -> list[str]:
-        """Return the user's files that have other contents now, except those of stored items and the exempt paths.
-
-        Files that were added or deleted do not count: most are other items, or the outputs of another step.
-        """
-        table = BaselineTable(store, version)
-        with store.reading() as db:
-            baseline = table.read(db) or {}
-            originals = (name for name, entry in baseline.items() if entry.kind is BaselineKind.ORIGINAL)
-            edited = {name for name in originals if self.has_other_contents(name, baseline[name])}
-            if db is None or not edited:
+            if db is None or baseline is None or version.number not in store.counts:
                 return []
-            for files in table.read_item_files(db):
-                edited.difference_update(files.digests)
-        if edited:
-            edited -= self.list_names(list_exempt())
-        return [show_name(name, os.path.join(self.root, name)) for name in sorted(edited)]
+            changed = self.list_changes(baseline) - self.list_names(list_sources(version.sources))
+            if not changed:
+                return []
+            own = {name for files in table.read_item_files(db) for name in files.digests}
+        reads = read_table(store, version)
+        users = {name for name in changed if baseline.get(name, NO_FILE).kind is BaselineKind.ORIGINAL}
+        edited = {name for name in users if self.has_other_contents(name, baseline.get(name, NO_FILE))}
+        edits = {
+            name for name in users if reads.get(name) == OPENED or name in self._named and name not in edited
+        }
+        edits |= {name for name in users - own if name in reads}
+        edits.update(self._select_listed(users - edited, reads))
+        if OPENS not in version.inputs:  # new files are mostly further items, or the outputs of another step
+            edits |= (changed if is_restart else edited) - own
+        return [show_name(name, os.path.join(self.root, name)) for name in sorted(edits)]
+
+    def _select_listed(self, names: Iterable[str], reads: Mapping[str, str]) -> Iterator[str]:
+        """Yield those of the added and deleted files that lie in or below a directory that items have listed.
+
+        Python lists the working directory and those of its scripts for each import, which looks the same. So there, a
+        file counts only if the items have opened a sibling with its suffix.
+        """
+        importable = {parent_of(name) for name in self.digests if name.endswith(".py")}
+        importable |= {"", *self.list_names([os.curdir])}
+        kinds = {(parent_of(name), splitext(name)[1]) for name in reads if not name.endswith(("/", ".py"))}
+        for name in names:
+            folder = parent_of(name)
+            if folder in importable:
+                is_listed = f"{folder or '.'}/" in reads and (folder, splitext(name)[1]) in kinds
+            else:
+                is_listed = any(f"{top}/" in reads for top in set(list_parents(name)) - importable)
+            if is_listed:
+                yield name
 
     def list_names(self, texts: Iterable[str]) -> set[str]:
         """Return the names that these texts have if they are paths: those of a link and of its target."""
@@ -151,49 +165,32 @@ class ProjectState:
         return encode_item_files(ItemFiles(digests))
 
 
-class _Reuse(Enum):
-    """Whether a run owes the user a warning about changes. It only moves down this list."""
-
-    NONE_YET = auto()
-    """No stored result has been reused, so no change matters."""
-    UNREPORTED = auto()
-    OVER = auto()
-    """`report` was called. The store may be closed by now, while a cancelled map still reads its input."""
-
-
 class ProjectBaseline:
-    """The comparison for one run. With `accepts`, the present state becomes the baseline.
+    """The baseline during one run, which has passed `list_edits`. With `accepts`, delivered files may have changed too.
 
-    The thread that reads the map's input calls `is_outdated` for each stored result, and `note_item` for each item. The
-    checkpoint's writing thread calls `note_delivery`. `report` ends the comparison.
+    The thread that reads the map's input calls `is_outdated` for each stored result, and `note_repeated` for each item
+    that runs. The checkpoint's writing thread calls `note_delivery`.
     """
 
     def __init__(
         self, state: ProjectState, store: CheckpointDatabase, version: CodeVersion, accepts: bool
     ) -> None:
         self._state = state
-        self._checkpoint_name = store.name
         self._table = BaselineTable(store, version)
         with store.reading() as db:
             baseline = self._table.read(db)
         self._delivered = _select_delivered(baseline)
         """The files that earlier runs of the job have written or deleted, as they left them."""
-        self._lacks_baseline = False
-        """Whether results were stored without one, as by a run without a project."""
-        self._lock = threading.Lock()
-        """Guards the fields below."""
-        self._reuse = _Reuse.NONE_YET
-        self._unexplained: set[str] = set()
-        """The names that differ from the baseline, and that have not made an item run so far."""
-        self._has_new_results = False
-        """Whether this run has stored a result. The `_unexplained` names are `MIXED` from then on."""
-        if accepts:
-            self._begin_baseline()
-        elif baseline is None:
-            self._lacks_baseline = version.number in store.counts
+        self._overwritten: set[str] = set()
+        """Those of them that the user has changed, and that have not made an item run so far."""
+        if baseline is None and version.number in store.counts and not accepts:
+            log.warning("reusing %s, although it has no record of the project's files to compare", store.name)
+        if accepts or baseline is None:
             self._begin_baseline()
         else:
-            self._unexplained = state.list_changes(baseline)
+            changed = state.list_changes(baseline)
+            self._overwritten = changed & self._delivered.keys()
+            self._table.update(state.describe_originals(changed - self._overwritten))
 
     def _begin_baseline(self) -> None:
         digests = self._state.digests
@@ -244,43 +241,15 @@ class ProjectBaseline:
             return False
         return self._state.has_other_contents(name, self._delivered.get(name, NO_FILE))
 
-    def note_item(self, texts: Sequence[str], is_reused: bool) -> None:
-        """A file that has made its item run needs no warning, now or later."""
-        with self._lock:
-            if self._reuse is _Reuse.OVER:
-                return
-            if is_reused:
-                self._reuse = _Reuse.UNREPORTED
-            elif self._unexplained:
-                explained = self._state.list_names(texts) & self._unexplained
-                self._unexplained -= explained
-                self._table.update(self._state.describe_originals(explained))
+    def note_repeated(self, texts: Sequence[str]) -> None:
+        """A file that has made its item run is the user's again."""
+        if self._overwritten:
+            explained = self._state.list_names(texts) & self._overwritten
+            self._overwritten -= explained
+            self._table.update(self._state.describe_originals(explained))
 
     def note_delivery(self, written: Written, outputs: Sequence[StoredOutput]) -> None:
-        """Results for another state of a file remain doubtful, even if that file is restored."""
-        with self._lock:
-            if not self._has_new_results:
-                self._has_new_results = True
-                self._table.update(dict.fromkeys(self._unexplained, BaselineEntry(BaselineKind.MIXED)))
-            note_own_changes(self._table, self._state.root, self._state.directory, written, outputs)
-
-    def report(self, option: str) -> None:
-        """Warn once, when all items have been looked up or the run ends. `option` formats `if_changed`."""
-        with self._lock:
-            reuse = self._reuse
-            self._reuse = _Reuse.OVER
-            names = sorted(self._unexplained)
-        if reuse is not _Reuse.UNREPORTED:
-            return
-        if self._lacks_baseline:
-            text = "reusing %s, although it has no record of the project's files to compare"
-            log.warning(text, self._checkpoint_name)
-        elif names:
-            shown = [show_name(name, os.path.join(self._state.root, name)) for name in names]
-            listed = humanize.text(humanize.list_some(shown, NAMED_MAX))
-            text = "reusing %s, although the project has changed in %s. %s"
-            remedy = f"Pass {option % 'reuse'} to accept that, or {option % 'restart'} to start afresh."
-            log.warning(text, self._checkpoint_name, listed, remedy)
+        note_own_changes(self._table, self._state.root, self._state.directory, written, outputs)
 
 
 def _select_delivered(baseline: Mapping[str, BaselineEntry] | None) -> dict[str, BaselineEntry]:

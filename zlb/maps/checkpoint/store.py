@@ -10,14 +10,14 @@ when a version is chosen instead, and takes 20 bytes of memory for each stored r
 A run begins its next transaction right after each commit, so it always holds the write lock and keeps a second writer
 out. Others can read meanwhile: see `journal_tables.py`.
 
-Format 1 had a single version, in the tables `code` and `shared_outputs`. The first commit migrates it.
+Format 1 had a single version, in the tables `code` and `shared_outputs`. Format 2 digested code by its instructions.
+The first commit migrates either.
 """
 
 import json
 import logging
 import os
 import sqlite3
-import struct
 import threading
 import time
 from array import array
@@ -30,9 +30,8 @@ from typing import NamedTuple
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.drivers.system.fresh_status import fresh_exists, fresh_stat
 from zlb.drivers.system.private_files import create_file, is_own_temporary
-from zlb.maps.checkpoint.code_versions import CodeVersion
+from zlb.maps.checkpoint.code_versions import CodeVersion, KeyForm
 from zlb.maps.checkpoint.journal_tables import (
-    APPLICATION_ID,
     FORMAT,
     JOURNAL_SCHEMA,
     RELOCK_S,
@@ -42,9 +41,8 @@ from zlb.maps.checkpoint.journal_tables import (
 from zlb.maps.checkpoint.stored_outputs import StoredOutput
 from zlb.maps.older import checkpoint_1
 from zlb.store.versions import sign_copy
+from zlb.workspace.inputs.checkpoint_files import APPLICATION_ID, HEADER
 
-HEADER = struct.Struct(">16s44xI4xI")
-"""SQLite's mark, `user_version` and `application_id`."""
 PIECE_BYTES = 64 << 20
 """A result is stored in pieces, because an SQLite value holds less than 1 GB."""
 ROWS_PER_QUERY = 512
@@ -66,7 +64,7 @@ FORMAT_1_SCHEMA = (
         key BLOB,        -- followed by a digest of the order of dicts, if the arguments are not all scalars
         pieces INTEGER, outputs TEXT, pickle BLOB NOT NULL)""",
 )
-MIGRATION = (
+TO_FORMAT_2 = (
     "PRAGMA user_version = 2",
     "ALTER TABLE results ADD COLUMN version INTEGER DEFAULT 1",
     "ALTER TABLE results ADD COLUMN inputs TEXT",  # see `NewRow.inputs`
@@ -75,7 +73,13 @@ MIGRATION = (
     "DROP TABLE code",
     "DROP TABLE shared_outputs",
 )
-"""From format 1. New files take the same way, so that there is only one layout."""
+TO_FORMAT_3 = (
+    "PRAGMA user_version = 3",
+    "ALTER TABLE results ADD COLUMN python TEXT",  # which has computed the key from syntax trees
+    "ALTER TABLE results ADD COLUMN alias BLOB",  # replaces the key for lookups: see `foreign_results.py`
+    "CREATE TABLE reads (version INTEGER, name BLOB, record TEXT, PRIMARY KEY (version, name)) WITHOUT ROWID",
+)
+"""New files take the same way from format 1, so that there is only one layout."""
 
 log = logging.getLogger("zlb")
 
@@ -88,6 +92,7 @@ class StoredRow(NamedTuple):
     outputs: Sequence[StoredOutput]
     order: bytes
     inputs: Sequence[Sequence[str]]
+    python: str | None
 
 
 class NewRow(NamedTuple):
@@ -135,6 +140,7 @@ class CheckpointDatabase:
         """Since the latest commit."""
         self._has_warned_of_reader = False
         self._version = 0
+        self._python: str | None = None
         self._lock = threading.RLock()
         self._tags, self._rows = array("q"), array("q")
         """The index: the tags of earlier runs' results in ascending order, and the row of each."""
@@ -203,25 +209,30 @@ class CheckpointDatabase:
         if not found:
             for statement in FORMAT_1_SCHEMA:
                 db.execute(statement)
-        if found == FORMAT.version:
+        if found > 1:
             versions = [CodeVersion.decode(*row) for row in db.execute("SELECT id, record FROM versions")]
         else:
             versions = [checkpoint_1.read_version(db)]
-            self.has_changes = True
-            statements = [checkpoint_1.READ_ONLY_VIEW] if self.is_read_only else MIGRATION
-            for statement in statements:
-                db.execute(statement)
-            if not self.is_read_only:
-                self.write_version(versions[0])
+        if found < FORMAT.version:
+            self._migrate(found)
+        if found <= 1 and not self.is_read_only:
+            self.write_version(versions[0])
         self.counts = dict(
             db.execute("SELECT version, count(*) FROM results WHERE tag NOT NULL GROUP BY version")
         )
         self.versions = [version for version in versions if version.number in self.counts]
         self.versions.sort(key=lambda version: -version.last_run)
 
-    def use_version(self, number: int) -> None:
-        """Find and add results of this version from now on."""
+    def _migrate(self, found: int) -> None:
+        self.has_changes = True
+        statements = TO_FORMAT_3 if found == 2 else TO_FORMAT_2 + TO_FORMAT_3
+        for statement in checkpoint_1.list_views(found) if self.is_read_only else statements:
+            self._db.execute(statement)
+
+    def use_version(self, number: int, form: KeyForm) -> None:
+        """Find and add results of this version from now on. New ones have keys of this form."""
         self._version = number
+        self._python = form.python if form.is_of_syntax else None
         query = "SELECT tag, id FROM results WHERE tag NOT NULL AND version = ? ORDER BY tag, number, id"
         with self._using("read"):
             if number in self.counts:
@@ -264,11 +275,27 @@ class CheckpointDatabase:
         self._taken[first] += 1
         return self._rows[index]
 
-    def _select(self, rows: list[int]) -> Iterator[tuple[int, bytes, int, str | None, str | None, bytes]]:
+    def read_row(self, row: int, key: bytes) -> StoredRow | None:
+        with self._using("read"):
+            return self._to_stored(key, *next(self._select([row])))
+
+    def adopt(self, row: int, alias: bytes | None) -> None:
+        """Note that this Python can compute a result's key, or else find it by `alias` from the next run on."""
+        query = (
+            "UPDATE results SET python = ?, alias = coalesce(?, alias), tag = coalesce(?, tag) WHERE id = ?"
+        )
+        with self.writing():
+            if self._tags:
+                self._db.execute(query, (self._python, alias, alias and _tag(alias), row))
+
+    def _select(
+        self, rows: list[int]
+    ) -> Iterator[tuple[int, bytes, int, str | None, str | None, bytes, str | None]]:
+        columns = "id, coalesce(alias, key), pieces, outputs, inputs, pickle, python"
         for start in range(0, len(rows), ROWS_PER_QUERY):
             some = rows[start : start + ROWS_PER_QUERY]
             marks = ",".join("?" * len(some))
-            query = f"SELECT id, key, pieces, outputs, inputs, pickle FROM results WHERE id IN ({marks})"
+            query = f"SELECT {columns} FROM results WHERE id IN ({marks})"
             yield from self._db.execute(query, some).fetchall()
 
     def _to_stored(
@@ -280,6 +307,7 @@ class CheckpointDatabase:
         outputs: str | None,
         inputs: str | None,
         data: bytes,
+        python: str | None,
     ) -> StoredRow | None:
         if pieces > 1:
             query = "SELECT pickle FROM results WHERE id >= ? ORDER BY id LIMIT ?"
@@ -287,7 +315,9 @@ class CheckpointDatabase:
         files = [StoredOutput(*output) for output in json.loads(outputs)] if outputs else ()
         if not whole_key.startswith(key):
             return None
-        return StoredRow(row, data, files, whole_key[len(key) :], json.loads(inputs) if inputs else ())
+        return StoredRow(
+            row, data, files, whole_key[len(key) :], json.loads(inputs) if inputs else (), python
+        )
 
     def list_outputs(self) -> list[StoredOutput]:
         """Return the files of the results of all versions."""
@@ -314,13 +344,14 @@ class CheckpointDatabase:
         for number, key, data, inputs in results:
             starts = range(0, len(data), PIECE_BYTES)
             described = json.dumps(inputs) if inputs else None
+            first = data[:PIECE_BYTES]
             rows.append(
-                (_tag(key), number, key, len(starts), names, data[:PIECE_BYTES], self._version, described)
+                (_tag(key), number, key, len(starts), names, first, self._version, described, self._python)
             )
             pieces = (memoryview(data)[start : start + PIECE_BYTES] for start in starts[1:])
-            rows += ((*[None] * 5, piece, self._version, None) for piece in pieces)
+            rows += ((*[None] * 5, piece, self._version, None, None) for piece in pieces)
         with self.writing():
-            self._db.executemany("INSERT INTO results VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
+            self._db.executemany("INSERT INTO results VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?, NULL)", rows)
 
     def commit(self, is_last: bool = True) -> bool:
         """Return False if a reader that holds the file for long has postponed a commit that is not the last."""

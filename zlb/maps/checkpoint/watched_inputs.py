@@ -217,6 +217,8 @@ class WatchedInputs:
         sources = (name for name in records if name.startswith(SOURCE))
         edited = {name: path for name in sources if (path := find_edited_source(name, records[name]))}
         used = [name for name in changed if self._is_used(name, records[name])]
+        if self._walk.opaque_parts:  # an edit may have changed how such a value is made
+            used += (FILE + path for path in edited.values())
         return InputChanges(used, [*edited, *(name for name in changed if name not in used)], edited)
 
     def _is_used(self, name: str, record: Sequence[str]) -> bool:
@@ -237,7 +239,7 @@ class WatchedInputs:
         changes.others.extend(differing)
         if accepts:
             for name in changes.used + changes.others:
-                if READ in records.pop(name):  # no call may read it again
+                if READ in records.pop(name, ()):  # no call may read it again
                     records[name] = describe_read(name.removeprefix(FILE))
         elif changes.others:
             self._edited = list(edited)

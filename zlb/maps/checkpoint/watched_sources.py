@@ -6,18 +6,18 @@ subclass, or a statement at the top of a module. So an edit to any of these file
 
 import os
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import lru_cache
 from pathlib import Path
+from types import CodeType
 from typing import NamedTuple
 
 from zlb.calls.program.common.source_reports import ImportedFile, digest_bytes, find_own_file
-from zlb.calls.program.submitter.own_code import digest_code, find_module, is_own
+from zlb.calls.program.submitter.own_code import CODES_MAX, digest_code, find_module, is_own
+from zlb.calls.program.submitter.syntax_digests import digest_syntax
 
 SOURCE = "the source of "
 """Followed by a module, it is the name of a record."""
-
-_code_digests: dict[str, str] = {}
-"""By the digest of the source. A program may open many checkpoints."""
 
 
 class SourceRecord(NamedTuple):
@@ -25,7 +25,7 @@ class SourceRecord(NamedTuple):
 
     content: str
     code: str
-    """Leaves out comments, docstrings and line numbers."""
+    """Leaves out comments, docstrings and line numbers. Format 2 has digested instructions instead of the syntax."""
     path: str
     """Used only if the module cannot be found by its name: the project may have moved."""
 
@@ -41,22 +41,20 @@ def locate_source(module: str, recorded_path: str = "") -> str:
     return recorded_path
 
 
-def _read(path: str) -> bytes | None:
+def read_source(path: str) -> bytes | None:
     try:
         return Path(path).read_bytes()
     except OSError:  # it is in a ZIP file, or was deleted
         return None
 
 
-def _digest_source(path: str, content: bytes) -> str:
-    known = digest_bytes(content)
-    if known not in _code_digests:
-        try:
-            code = compile(content, path, "exec", dont_inherit=True)
-        except SyntaxError, ValueError:  # an extension module, or an edit in progress
-            return ""
-        _code_digests[known] = digest_code(code).hex()[:16]
-    return _code_digests[known]
+@lru_cache(CODES_MAX)  # a program may open many checkpoints
+def digest_source(path: str, content: bytes, digest: Callable[[CodeType], bytes] = digest_syntax) -> str:
+    try:
+        code = compile(content, path, "exec", dont_inherit=True)
+    except SyntaxError, ValueError:  # an extension module, or an edit in progress
+        return ""
+    return digest(code).hex()[:16]
 
 
 def describe_sources(modules: Iterable[str], known: Mapping[str, object]) -> dict[str, list[str]]:
@@ -65,8 +63,8 @@ def describe_sources(modules: Iterable[str], known: Mapping[str, object]) -> dic
     for module in modules:
         if SOURCE + module in known or not (path := locate_source(module)):
             continue
-        if (content := _read(path)) is not None:
-            record = SourceRecord(digest_bytes(content), _digest_source(path, content), os.path.abspath(path))
+        if (content := read_source(path)) is not None:
+            record = SourceRecord(digest_bytes(content), digest_source(path, content), os.path.abspath(path))
             records[SOURCE + module] = list(record)
     return records
 
@@ -78,22 +76,32 @@ def describe_reported(files: Mapping[str, ImportedFile], known: Mapping[str, obj
         if SOURCE + module in known:
             continue
         path = locate_source(module, file.path)
-        content = _read(path)
+        content = read_source(path)
         code = ""
         if content is not None and digest_bytes(content) == file.digest:
-            code = _digest_source(path, content)
+            code = digest_source(path, content)
         records[SOURCE + module] = list(SourceRecord(file.digest, code, file.path))
     return records
+
+
+def list_sources(records: Mapping[str, Sequence[str]]) -> list[str]:
+    """Return today's path for each of these records."""
+    return [
+        locate_source(name.removeprefix(SOURCE), SourceRecord(*one).path) for name, one in records.items()
+    ]
 
 
 def find_edited_source(name: str, stored: Sequence[str]) -> str:
     """Return the file of a record, as the user would write it, if its code has changed. A deleted one has not."""
     record = SourceRecord(*stored)
     path = locate_source(name.removeprefix(SOURCE), record.path)
-    content = _read(path)
+    content = read_source(path)
     if content is None or digest_bytes(content) == record.content:
         return ""
-    if record.code and _digest_source(path, content) == record.code:
+    if record.code and record.code in (
+        digest_source(path, content),
+        digest_source(path, content, digest_code),
+    ):
         return ""
     return os.path.abspath(path).removeprefix(os.getcwd() + os.sep)
 

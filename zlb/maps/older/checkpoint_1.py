@@ -6,8 +6,12 @@ import sqlite3
 from zlb.maps.checkpoint.code_versions import CONTENTS, VERSION, CodeVersion, KeyForm
 from zlb.maps.older.digests import LEGACY_WALK, LegacyWalk
 
-READ_ONLY_VIEW = "CREATE TEMP VIEW results AS SELECT *, 1 AS version, NULL AS inputs FROM main.results"
-"""Gives the results the columns of format 2 without changing the file."""
+
+def list_views(found: int) -> list[str]:
+    """Return the statements that give a file of an earlier format today's tables, without changing it."""
+    added = "1 AS version, NULL AS inputs, " * (found == 1) + "NULL AS python, NULL AS alias"
+    results = f"CREATE TEMP VIEW results AS SELECT *, {added} FROM main.results"
+    return [results, "CREATE TEMP TABLE reads (version, name, record)"]
 
 
 def read_version(db: sqlite3.Connection) -> CodeVersion:

@@ -1,18 +1,34 @@
 """The digests of earlier releases, by which the results in their checkpoints are found. They must not change."""
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
 from types import CodeType, FunctionType
 from typing import Any
 
 from zlb.calls.program.common.library_values import is_stateless
+from zlb.calls.program.common.source_reports import digest_bytes
 from zlb.calls.program.common.value_encoder import describe_constant, take_descriptor_apart
 from zlb.calls.program.submitter.digests import ValueWalk
+from zlb.calls.program.submitter.own_code import digest_code
+from zlb.calls.program.submitter.syntax_digests import PYTHON
+from zlb.maps.checkpoint.watched_sources import SOURCE, digest_source, locate_source, read_source
 
 LEGACY_WALK = "0.3.0"
 """The name under which checkpoints store `LegacyWalk`."""
+
+
+def infer_python(walk: str, sources: Mapping[str, Sequence[str]]) -> str:
+    """Return the version of Python of a run that has not stored it, if its name or an unedited source shows that."""
+    if walk == "code on 3.14":
+        return "3.14"
+    is_equal = []
+    for name, (content, code, path) in sources.items():
+        path = locate_source(name.removeprefix(SOURCE), path)
+        if code and (text := read_source(path)) and digest_bytes(text) == content:
+            is_equal.append(digest_source(path, text, digest_code) == code)
+    return PYTHON if is_equal and all(is_equal) else ""
 
 
 class AnnotatedWalk(ValueWalk):

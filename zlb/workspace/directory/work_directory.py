@@ -25,6 +25,7 @@ from zlb.workspace.directory.declared_outputs import DeclaredOutputs
 from zlb.workspace.directory.file_tree import SCANNED_MAX, TreeSurvey
 from zlb.workspace.directory.item_changes import list_changes
 from zlb.workspace.directory.open_files import OpenFiles
+from zlb.workspace.directory.open_watch import CopyOpens
 from zlb.workspace.directory.placed_files import FilePlacer
 from zlb.workspace.directory.portable_copy import PortableCopy, PrivateCopy
 from zlb.workspace.directory.project_copy import ProjectCopy, advise_on_sharing, count_parents
@@ -60,6 +61,7 @@ class WorkDirectory:
         self.project: ProjectCopy | None = None
         self._open_files: OpenFiles | None = None
         """Set with `project`."""
+        self._opens: CopyOpens | None = None
         self.moves = MoveWatch(self._top)
         self._common_rules = ManifestRules()
         self._common_sources: Sequence[Source] = ()
@@ -108,6 +110,12 @@ class WorkDirectory:
         self._files.set_common(add_parents(entries, {}), rules)
         if self.project and any(sent.entry.is_shared for sent in self._files.common.values()):
             self.project.has_shared_files = True
+
+    def watch_opens(self) -> CopyOpens | None:
+        """From the next `enter` on, see which files of the project are opened."""
+        if self.project and self._opens is None:
+            self._opens = CopyOpens(self._files, self.project.locate)
+        return self._opens
 
     def enter(self, sources: Sequence[Source]) -> None:
         """Put the files in place and change into the directory."""
@@ -189,6 +197,8 @@ class WorkDirectory:
         os.chdir(os.path.join(self._files.path, self._common_rules.workdir))
         if self.project or self.patterns or self._files.tree.linked:
             running.begin_call()
+        if self._opens:
+            self._opens.begin()
 
     def isolate(self, call: Callable[..., Any]) -> Callable[..., Any]:
         """Return `call` for a batch of several, each of which must find the directory as the first one does."""

@@ -140,6 +140,9 @@ class ProjectSnapshot:
             name, mode, status.st_mtime_ns, number, offset, size, version=version[:VERSION_BYTES]
         )
 
+    def list_links(self) -> list[str]:
+        return list(self._links)
+
     def list_files(self) -> Sequence[tuple[str, os.stat_result]]:
         """Return the path of each regular file on this machine, with the status that it had."""
         return [(path, status) for path, _, status in self._files.values()]

@@ -150,8 +150,7 @@ _LIBRARIES: dict[tuple[str, str], _LibrarySettings] = {
 }
 """By module and a label. Both are sent to peers, so they must not change."""
 _DISPLAY = ("numpy", "printing"), ("pandas", "options")
-"""Most programs set these only for their own output. So a worker imports no library for them, and a checkpoint does not
-compare them."""
+"""Most programs set these only for their own output. So a worker imports no library for them."""
 LAZY_LIBRARIES = [name for name, _ in _DISPLAY]
 _ALL = list(_LIBRARIES.items()), [name for name, _ in _LIBRARIES]
 _THIRD_PARTY = _ALL[0][3:], _ALL[1][3:]
@@ -187,11 +186,17 @@ def affects_results(packed: bytes) -> bool:
 
 
 def select_recorded(packed: bytes) -> dict[tuple[str, str], Values]:
-    """Return the captured settings that a checkpoint compares: none if they only turn warnings on or off."""
+    """Return the captured settings that change computations: none if they only turn warnings on or off."""
     captured = pickle.loads(packed) if packed else {}
     changed = {key: values for key, values in captured.items() if key not in _DISPLAY}
     has_errors = "raise" in changed.get(("numpy", "errors"), {}).values()
     return changed if has_errors or changed.keys() - {("numpy", "errors")} else {}
+
+
+def select_display(packed: bytes) -> dict[tuple[str, str], Values]:
+    """Return those that change the text of a value."""
+    captured = pickle.loads(packed) if packed else {}
+    return {key: values for key, values in captured.items() if key in _DISPLAY}
 
 
 def apply_settings(packed: bytes) -> None:

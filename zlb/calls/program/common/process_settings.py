@@ -72,7 +72,8 @@ class Settings(NamedTuple):
     unsent_variables: frozenset[str] = frozenset()
     """For other workers: `digest_name` of each environment variable that calls may miss, as it is not sent."""
     reports_reads: bool = False
-    """Whether the program has a checkpoint. See `read_reports.py`."""
+    reports_opens: bool = False
+    """Whether the program has a checkpoint of Python calls, and one with a project. See `read_reports.py`."""
     reports_lookups: bool = False
     """For Python functions on other machines, without a project. See `worker/lookups.py`."""
     warning_filters: Sequence[Filter] = ()

@@ -1,21 +1,27 @@
 """Tells the submitter which files calls have read, so that a checkpoint can watch them: see `checkpoint/read_files.py`.
 
 A call may build a path from its item, as in `open(f"data/{name}.csv")`, which no look at the code reveals. Audit
-events do. Compiled code and other processes raise none, so their reads stay unknown.
+events do. Compiled code and other processes raise none, so their reads are seen only in a project's copy.
 """
 
 import json
 import os
 import sys
-from collections.abc import Container, Iterable, Iterator, Sized
-from typing import Any
+from collections.abc import Collection, Container, Iterable, Iterator, Sized
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
 
 from zlb.calls.exchange.installed import is_installed
 from zlb.calls.exchange.results import REPORT_MARK
 from zlb.workspace.notices import notices, restore_text
 
+if TYPE_CHECKING:
+    from zlb.workspace.directory.open_watch import CopyOpens
+
 READ_REPORT = f"{REPORT_MARK} read "
 """Followed by a path in JSON. No receiver has this address: a checkpoint takes it from the notices of its own map."""
+OPENS_REPORT = f"{REPORT_MARK} opened "
+"""Followed by a list of the project's names. A batch that lacks this report may have opened anything."""
 _CODE_SUFFIXES = ".py", ".pyc"
 """`source_reports.py` has these."""
 
@@ -42,7 +48,6 @@ class ReadReporter:
 
     def begin(self, values: Sized) -> None:
         """`values` gets an entry for each call that ends."""
-        self._reads = set()
         self._values = values
 
     def _note(self, file: object, flags: int) -> None:
@@ -59,13 +64,59 @@ class ReadReporter:
             return
         self._reads.add((len(values), path))
 
-    def report(self, failed: Container[int]) -> None:
-        """Leave out the reads of the `failed` calls, whose input the user is expected to repair."""
+    def end(self, failed: Container[int] = ()) -> set[str]:
+        """Return the paths. Leave out the reads of the `failed` calls, whose input the user is expected to repair."""
         self._values = None
-        paths = {restore_text(path) for index, path in list(self._reads) if index not in failed}
-        for path in sorted(paths):
-            if not (path.startswith(self._scratch) or path.endswith(_CODE_SUFFIXES) or is_installed(path)):
+        reads, self._reads = self._reads, set()
+        paths = {restore_text(path) for index, path in list(reads) if index not in failed}
+        others = (path for path in paths if not path.startswith(self._scratch) and not is_installed(path))
+        return {path for path in others if not path.endswith(_CODE_SUFFIXES)}
+
+
+class BatchReads:
+    """What a worker reports with each batch. All results depend on what its set-up and its imports have opened."""
+
+    def __init__(self) -> None:
+        self.audit: ReadReporter | None = None
+        self.opens: CopyOpens | None = None
+        self._common_paths: set[str] = set()
+        self.common_names: set[str] | None = set()
+        """None if the set-up may have opened anything."""
+
+    @contextmanager
+    def around_initializer(self) -> Iterator[None]:
+        if self.opens is None:
+            self.common_names = None
+        if self.audit:
+            self.audit.begin(())
+        try:
+            yield
+        finally:
+            self._common_paths |= self.audit.end() if self.audit else set()
+
+    def note_common(self) -> None:
+        names = self.opens.take() if self.opens else set()
+        self.common_names = None if names is None or self.common_names is None else self.common_names | names
+
+    @contextmanager
+    def around_calls(self, values: Sized, failed: Collection[int]) -> Iterator[None]:
+        self.note_common()
+        if self.audit:
+            self.audit.begin(values)
+        try:
+            yield
+        finally:
+            for path in sorted(self.audit.end(failed) | self._common_paths) if self.audit else ():
                 notices.add_report(READ_REPORT + json.dumps(path))
+            names = self.opens.take() if self.opens else None
+            if names is not None and self.common_names is not None and len(failed) < len(values):
+                notices.add_report(OPENS_REPORT + json.dumps(sorted(names | self.common_names)))
+
+
+def find_opened(received: Iterable[tuple[str, str]]) -> list[str] | None:
+    """In the submitter: return the names that these notices report, if they do."""
+    reports = (text.removeprefix(OPENS_REPORT) for _, text in received if text.startswith(f"{OPENS_REPORT}["))
+    return next(map(json.loads, reports), None)
 
 
 def list_reads(received: Iterable[tuple[str, str]]) -> Iterator[str]:

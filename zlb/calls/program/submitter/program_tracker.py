@@ -355,7 +355,7 @@ class ProgramTracker:
         """Guards the fields below, `_settings` and `_modules`."""
         self._generation = 0
         self._uses_engine = False
-        self._reports_reads = False
+        self._reports_reads = self._reports_opens = False
         self._environment = ProgramEnvironment()
         self._revision = 0
         self._home_revision = 0
@@ -382,11 +382,12 @@ class ProgramTracker:
             self._environment = ProgramEnvironment(home_folder)
             self._settings.invalidate()
 
-    def observe_reads(self) -> None:
+    def observe_reads(self, in_python: bool, in_project: bool) -> None:
         """Have all further calls report the files that they read. Volunteers have none of the user's."""
         with self._lock:
-            if not (self._reports_reads or self.env.has_volunteers):
-                self._reports_reads = True
+            wanted = self._reports_reads or in_python, self._reports_opens or in_project
+            if wanted != (self._reports_reads, self._reports_opens) and not self.env.has_volunteers:
+                self._reports_reads, self._reports_opens = wanted
                 self._settings.invalidate()
 
     @cached_property
@@ -452,6 +453,7 @@ class ProgramTracker:
             home_revision=self._home_revision,
             revised=self._revised,
             reports_reads=self._reports_reads,
+            reports_opens=self._reports_opens,
         )
         if not self.env.has_user_objects:  # a command brings its own variables
             return settings
