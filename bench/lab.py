@@ -42,7 +42,7 @@ from tests.support.ssh_lab import (
 )
 from zlb.hosts.wheel import build_wheel
 
-RELEASE_0_4_0, RELEASE_0_5_0, PREVIOUS = "d8c82628", "9abce9f1", "2d164b0e"
+RELEASE_0_4_0, RELEASE_0_5_0, PREVIOUS = "d8c82628", "9abce9f1", "72ee4b9e"
 HOSTS = "lab1", "lab2", "lab3"
 PACKAGES = "cd .local/lib/*/site-packages"
 PATIENCE_S = 240

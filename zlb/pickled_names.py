@@ -22,8 +22,6 @@ DEFINITIONS: dict[str, dict[str, str]] = {
         name: f"zlb.core.grid_errors:{name}" for name in ("JobFailed", "Refused", "Unreachable", "WorkerLost")
     },
     "zlb.api.word_search": {"WordHit": "zlb.search.word_search:WordHit"},
-    # Word searches of the previous release carry this name, but never call it.
-    "zlb.wire.puzzle_support": {"is_extended_puzzle": "builtins:bool"},
     "zlb.calls.commands": {},
     "zlb.calls.commands.execution": {
         "_load": "zlb.commands.execution:load_with_words",

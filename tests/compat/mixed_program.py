@@ -34,6 +34,11 @@ def has_length(word: bytes, length: int) -> bool:
     return len(word) == length
 
 
+@zlb.kernel
+def is_multiple(n: int, of: int) -> bool:
+    return n % of == 0
+
+
 def check_calls(grid):
     assert grid.submit(lambda: zlb.__file__).result() != zlb.__file__, "the peer runs the same code"
     assert grid.submit(pow, 2, exp=70).result() == 2**70
@@ -63,39 +68,15 @@ def check_calls(grid):
     assert grid.submit(lambda hit: hit, found).result().word == "three"
 
 
-def check_that_calls_are_refused(grid):
-    try:
-        grid.submit(abs, 1).result()
-    except zlb.Refused as error:
-        if "upgrade zlb" not in str(error):
-            raise
-    else:
-        raise AssertionError("an old peer has run a call")
-
-
 def search_with_own_kernels(grid):
-    """A peer of the previous release could miss their hits, so a program of this one gives it none."""
-    searches = (
-        (7, lambda: grid.search("is_root", range(1000), square=49, until="all")),
-        (3, lambda: grid.search(has_length, words=words, length=5)),
-    )
-    for wanted, search in searches:
-        try:
-            assert [hit.n for hit in search().result()] == [wanted]
-        except (zlb.JobFailed, zlb.Refused) as error:
-            if "upgrade zlb" not in str(error):
-                raise
-        else:
-            assert zlb.__version__ == "0.14.0"
+    assert [hit.n for hit in grid.search("is_root", range(1000), square=49, until="all").result()] == [7]
+    assert [hit.n for hit in grid.search(has_length, words=words, length=5).result()] == [3]
+    assert [hit.n for hit in grid.search(is_multiple, range(1, 100), of=40, until="all").result()] == [40, 80]
 
 
 endpoint, words = sys.argv[1:]
 with zlb.Grid(endpoint) as grid:
-    if zlb.__version__ == "0.14.0":
-        check_calls(grid)
-    else:
-        check_that_calls_are_refused(grid)
+    check_calls(grid)
     search_with_own_kernels(grid)
-with zlb.Grid(endpoint, volunteers=True) as grid:  # otherwise an old peer gets no named task
     assert grid.map("count_words", ["to be", "or not to be"]).result() == [2, 4]
 print("passed")

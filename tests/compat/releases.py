@@ -17,11 +17,11 @@ from tests.support.run_folder import find_run_folder
 
 ROOT = Path(__file__).resolve().parents[2]
 RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6 = "aacb65c", "d8c8262", "9abce9f", "9d0917b"
-RELEASE_0_7, RELEASE_0_8, RELEASE_0_9 = "40d97d4", "b3473b4", "9c4c0ef"
+RELEASE_0_7, RELEASE_0_8, RELEASE_0_9, RELEASE_0_14 = "40d97d4", "b3473b4", "9c4c0ef", "2d164b0"
 """These write old data, or serve as an oracle. None of them links with this release."""
-TOO_OLD = "78636a7"
+TOO_OLD = RELEASE_0_14
 """The latest release whose nodes are refused."""
-PREVIOUS = "2d164b0"
+PREVIOUS = "72ee4b9"
 CURRENT = "current"
 DEADLINE_S = 200
 ZLB = (

@@ -10,7 +10,6 @@ from tests.compat.releases import (
     RELEASE_0_3,
     open_releases,
 )
-from zlb.wire.capabilities import NO_LOCAL_RESULTS
 
 pytestmark = pytest.mark.slow
 
@@ -22,14 +21,15 @@ def old_and_new(tmp_path_factory, tmp_path, monkeypatch):
         yield releases.install(RELEASE_0_3, "desk"), releases.install(CURRENT, "desk")
 
 
+@pytest.mark.parametrize(("ours", "theirs"), [(CURRENT, PREVIOUS), (PREVIOUS, CURRENT)])
 def test_the_previous_release_shares_files_directories_and_checkpoints(
-    tmp_path_factory, tmp_path, monkeypatch
+    tmp_path_factory, tmp_path, monkeypatch, ours, theirs
 ):
     monkeypatch.chdir(tmp_path)
     Path("in").write_text("input")
     with open_releases(tmp_path_factory) as releases:
-        client = releases.install(PREVIOUS, "desk")
-        run = "run", "--peer", releases.install(CURRENT, "desk").serve("peer").endpoint
+        client = releases.install(ours, "desk")
+        run = "run", "--peer", releases.install(theirs, "desk").serve("peer").endpoint
         words = (
             "--checkpoint",
             "run.db",
@@ -49,14 +49,3 @@ def test_the_previous_release_shares_files_directories_and_checkpoints(
         assert (item["stdout"], item["stderr"]) == ("input", "v\n")
         assert item["peer"]
         assert releases.install(CURRENT, "desk").run(*run, *words).out == first.out
-
-
-def test_a_previous_peer_gets_no_command_and_is_named(tmp_path_factory, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    with open_releases(tmp_path_factory) as releases:
-        old, new = releases.install(PREVIOUS, "desk"), releases.install(CURRENT, "desk")
-        peer = old.serve("peer").endpoint
-        refused = new.python("-m", "zlb", "run", "--peer", peer, "touch", ":::", str(tmp_path / "ran"))
-        assert refused.code and NO_LOCAL_RESULTS in refused.err and not Path("ran").exists()
-        answer = new.run("run", "--peer", peer, "--peer", new.serve("peer").endpoint, "sleep", ":::", "1")
-    assert NO_LOCAL_RESULTS in answer.err

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.compat.releases import CURRENT, PREVIOUS, open_releases
+from tests.compat.releases import CURRENT, TOO_OLD, open_releases
 from zlb import __version__
 
 pytestmark = pytest.mark.slow
@@ -21,7 +21,7 @@ with ProcessPoolExecutor(1, get_context("spawn")) as pool, zlb.Grid(engine=pool)
 
 def test_workers_of_another_release_get_no_work_and_are_named(tmp_path_factory):
     with open_releases(tmp_path_factory) as releases:
-        of_workers = releases.install(PREVIOUS).environment["PYTHONPATH"]
+        of_workers = releases.install(TOO_OLD).environment["PYTHONPATH"]
         answer = releases.install(CURRENT).python("-c", PROGRAM, of_workers)
     remedy = f"has zlb 0.14.0: install zlb {__version__} on every worker"
     assert remedy in answer.out

@@ -14,9 +14,9 @@ from tests.compat.releases import (
     RELEASE_0_6,
     RELEASE_0_7,
     RELEASE_0_8,
+    RELEASE_0_14,
 )
 from tests.support.waiting import wait_until
-from zlb.wire.capabilities import NO_LOCAL_RESULTS
 
 pytestmark = pytest.mark.slow
 SIZE = 5 << 20
@@ -47,22 +47,30 @@ def finish(submitter, job, words):
     assert "2 items came from c.db" in submitter.run("run", "--local", *words).err
 
 
-def test_an_old_keeper_hands_back_its_jobs_and_gets_no_new_one(lab, tmp_path):
+def test_an_old_keeper_hands_back_its_jobs_and_keeps_a_new_one(lab, tmp_path):
     lab.start_keeper(PREVIOUS)
     job, words = detach(lab.install_submitter(PREVIOUS), tmp_path)
     submitter = lab.install_submitter(CURRENT)
     finish(submitter, job, words)
-    refused = submitter.python("-c", MAP)
-    assert refused.code and NO_LOCAL_RESULTS in refused.err
+    answer = submitter.python("-c", MAP)
+    assert answer.out == "[[0, 0], [1, 1], [2, 2]]\n", answer.err
 
 
-def test_a_stored_command_may_still_leave_scratch_files(lab):
-    lab.start_keeper(CURRENT)
+@pytest.mark.nightly
+def test_a_stored_command_may_still_leave_scratch_files(lab, tmp_path):
     Path("note").touch()
-    words = "run", "--detach", "--keeper", "lab", "--send", "note", "touch scratch; echo {}", ":::", "a"
-    for release, code in (PREVIOUS, 0), (CURRENT, 6):
-        submitter = lab.install_submitter(release)
-        assert "scratch" in submitter.run("wait", submitter.run(*words).out.strip(), code=code).err
+    command = f"test -e {tmp_path}/fixed && touch scratch && echo {{}}"
+    words = "run", "--detach", "--keeper", "lab", "--send", "note", command, ":::", "a"
+    keeper, submitter = lab.start_keeper(RELEASE_0_14), lab.install_submitter(RELEASE_0_14)
+    stored = submitter.run(*words).out.strip()
+    submitter.run("wait", stored, code=6)
+    keeper.end(signal.SIGTERM)
+    (tmp_path / "fixed").touch()
+    lab.start_keeper(CURRENT)
+    submitter = lab.install_submitter(CURRENT)
+    submitter.run("retry", stored)
+    assert "scratch" in submitter.run("wait", stored).err
+    assert "scratch" in submitter.run("wait", submitter.run(*words).out.strip(), code=6).err
 
 
 def test_an_old_submitter_uses_a_new_keeper(lab, tmp_path):
@@ -78,7 +86,7 @@ def test_an_old_submitter_uses_a_new_keeper(lab, tmp_path):
     [
         *(
             pytest.param(release, marks=pytest.mark.nightly)
-            for release in (RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8)
+            for release in (RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8, RELEASE_0_14)
         ),
         PREVIOUS,
     ],

@@ -10,7 +10,6 @@ import pytest
 from tests.compat.releases import (
     CURRENT,
     PREVIOUS,
-    ROOT,
     Installation,
     Releases,
     declare_kernel,
@@ -18,8 +17,6 @@ from tests.compat.releases import (
 )
 from tests.support.namespaces import network
 from tests.support.ports import free_ports
-from zlb.core.work import NO_PRIVATE_TASKS
-from zlb.wire.capabilities import NO_LOCAL_RESULTS, OLDEST_RELEASE
 
 pytestmark = pytest.mark.slow
 SEARCH = "submit", "--range", "0:1000000", "--difficulty", "20", "--lowest"
@@ -34,7 +31,7 @@ def is_root(n: int, square: int) -> bool:
 LOAD = """
 import os, sys, zlb
 stop, *trackers = sys.argv[1:]
-with zlb.Grid(*trackers, volunteers=True) as grid:  # otherwise old trackers are refused
+with zlb.Grid(*trackers) as grid:
     while not os.path.exists(stop):
         print("result", grid.map("wait", range(20)).result() == [-n for n in range(20)])
 print("finished")
@@ -60,11 +57,7 @@ def run_every_kind_of_job(client: Installation, peer: str, tmp_path: Path) -> No
     words.write_text("one\ntwo\nthree\nfour\n")
     digest = hashlib.sha256(b"four").hexdigest()
     search_words = "submit", "--words", str(words), "--digest", digest, "--peer", peer
-    searched = client.python(
-        "-m", "zlb", *search_words
-    )  # as calls, which a peer of the previous release does not get
-    is_new = client.environment["PYTHONPATH"].startswith(str(ROOT))
-    assert NO_LOCAL_RESULTS in searched.err if is_new else "four" in searched.out
+    assert "four" in client.run(*search_words).out
     answer = client.python(PROGRAM, peer, str(words))
     assert answer.out == "passed\n", answer.err
 
@@ -98,22 +91,6 @@ def test_with_keys(releases: Releases, ours: str, theirs: str, tmp_path: Path) -
         assert server.run(*SEARCH, *tracker).integers == HITS
 
 
-@pytest.mark.nightly
-def test_old_nodes_get_no_named_task_that_is_kept_from_volunteers(releases: Releases, tmp_path: Path) -> None:
-    old, new = map(releases.install, (PREVIOUS, CURRENT))
-    program = "import sys, zlb; print('result', zlb.Grid(sys.argv[1]).map('wait', range(3)).result())"
-    old_tracker = old.serve("tracker", "--data", str(tmp_path / "old"), "--bootstrap")
-    refused = new.python("-c", program, old_tracker.endpoint)
-    assert refused.code == 1 and NO_PRIVATE_TASKS in refused.err
-
-    at = "--tracker", new.serve("tracker", "--data", str(tmp_path / "new"), "--bootstrap").endpoint
-    old.serve("peer", *at)
-    client = new.start("-c", program, at[1])
-    client.wait_for(f"waiting for a coordinator: .* {NO_PRIVATE_TASKS}")
-    new.serve("peer", *at)
-    client.wait_for(r"^result \[0, -1, -2\]")
-
-
 def test_rolling_upgrade_of_three_trackers_under_load(releases: Releases, tmp_path: Path) -> None:
     old, new = map(releases.install, (PREVIOUS, CURRENT))
     endpoints = {name: f"tcp://127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
@@ -145,11 +122,10 @@ def test_rolling_upgrade_of_three_trackers_under_load(releases: Releases, tmp_pa
     ).out.strip()
     for name, tracker in trackers.items():
         if name == "c":
-            assert f"tracker c runs {OLDEST_RELEASE}" in new.run("retry", failed, *at, code=6).err
+            assert "being retried" in new.run("retry", failed, *at).out
         assert tracker.end(signal.SIGTERM) == 0
         start_tracker(new, name).wait_for("lead|follow")
         await_new_results()
-    assert "being retried" in new.run("retry", failed, *at).out
     stop.touch()
     for client in clients:
         client.wait_for("^finished")

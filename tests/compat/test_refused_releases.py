@@ -8,8 +8,10 @@ from tests.compat.releases import CURRENT, TOO_OLD, ZLB, open_releases
 
 pytestmark = pytest.mark.slow
 REFUSAL = (
-    r"upgrade zlb on (?:the connecting node )?([\w.-]+): it runs 0\.13\.0, but .* needs 0\.14\.0 or later"
+    r"upgrade zlb on (?:the connecting node )?([\w.-]+): it runs 0\.14\.0, "
+    r"(?:but .* needs 0\.15\.0 or later|which is too old for)"
 )
+"""The second wording is that of an old listener."""
 SEARCH = "submit", "--range", "0:1000000", "--difficulty", "8"
 CALL = "import sys, zlb; print(*zlb.Grid(*sys.argv[1:]).map(abs, range(-3, 0)))"
 REQUEST = "import sys, zlb; zlb.Grid(sys.argv[1], wait=2).options(balance=True).submit('double', 1).result()"

@@ -97,7 +97,7 @@ def test_a_job_continues_with_the_present_installation(releases, desk, missing, 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("release", "has_its_runner"), [("0.13.0", False), ("0.14.0", True)])
+@pytest.mark.parametrize(("release", "has_its_runner"), [("0.14.0", False), ("0.15.0", True)])
 def test_an_installation_that_is_too_old_only_supplies_the_workers(desk, release, has_its_runner):
     python = Path("python").absolute()
     python.write_text(f'#!/bin/sh\necho "$@" >> {python}.log\nexec {sys.executable} "$@"\n')

@@ -7,14 +7,12 @@ import pytest
 from zlb.core.config import CoordinatorConfig, Method, PeerConfig, SubmitterConfig
 from zlb.core.events import HitFound, HitsFound, JobEnded, JobWaits, JobWarning
 from zlb.core.limits import SECOND
-from zlb.core.work import NO_PRIVATE_TASKS, NO_SECOND_COPY, Hit, Oracle, Searched, SearchJob, StopRule
+from zlb.core.work import NO_SECOND_COPY, Hit, Oracle, Searched, SearchJob, StopRule
 from zlb.nodes.peer import Peer
 from zlb.nodes.submitter import Submitter
-from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.permissions import GridRole
 from zlb.sim.engine.world import World
 from zlb.wire import values
-from zlb.wire.capabilities import Capability
 
 pytestmark = pytest.mark.slow
 ORACLE = Oracle(lambda n: None, by_vote=True)
@@ -258,32 +256,3 @@ def test_a_job_with_only_volunteers_waits_and_names_the_option():
     assert not grid.starts and not grid.find(JobEnded)
     assert "only volunteers are connected" in grid.find(JobWaits)[-1].why
     assert "Grid(volunteers=True)" in grid.find(JobWaits)[-1].why
-
-
-@pytest.fixture
-def old_release(monkeypatch):
-    """Peers whose names contain o cannot keep tasks from volunteers."""
-    supports = Links.supports
-
-    def pretend(links, node, capability):
-        is_lacking = "o" in node and capability is Capability.PRIVATE_TASKS
-        return not is_lacking and supports(links, node, capability)
-
-    monkeypatch.setattr(Links, "supports", pretend)
-
-
-@pytest.mark.parametrize("admits_volunteers", [False, True])
-@pytest.mark.parametrize(("names", "hidden"), [(["a", "o", "vo"], ""), ("a", ["o", "vo"])])
-def test_an_old_peer_that_might_pass_calls_on_gets_none_and_is_named(
-    names, hidden, admits_volunteers, old_release
-):
-    grid = Grid(names, in_turn(0.05), calls=120, hidden=hidden, admits_volunteers=admits_volunteers)
-    assert len(grid.results) == 120
-    assert ("o" in {name for _, name, _ in grid.starts}) is admits_volunteers
-    expected = set() if admits_volunteers else {f"o gets no work of this job, as it {NO_PRIVATE_TASKS}"}
-    assert {warning.text for warning in grid.find(JobWarning)} == expected
-
-
-def test_a_job_with_only_old_peers_fails_and_names_them(old_release):
-    (ended,) = Grid(["o", "vo"], in_turn(1), admits_volunteers=False).find(JobEnded)
-    assert (ended.status, ended.detail) == ("failed", f"o {NO_PRIVATE_TASKS}")

@@ -106,14 +106,7 @@ def test_heartbeats_are_handed_to_the_leader_in_one_message() -> None:
         room.now += 1
         handed += [e.message for e in at_once if isinstance(getattr(e, "message", None), Heartbeats)]
         room.perform(follower, at_once)
-    assert handed == [
-        Heartbeats(
-            tuple(
-                Beat(node, 1, AT, 1, compares_versions=True, keeps_tasks_private=True, ranks=True)
-                for node in "pq"
-            )
-        )
-    ]
+    assert handed == [Heartbeats(tuple(Beat(node, 1, AT, 1, ranks=True) for node in "pq"))]
 
 
 def test_heartbeats_never_enter_the_log() -> None:

@@ -232,7 +232,7 @@ def test_tls_allows_remote_changes_and_links_expire(grid, spawn, tmp_path):
 def test_a_peer_of_the_previous_release_is_shown_and_searches(spawn, tmp_path_factory):
     with open_releases(tmp_path_factory) as releases:
         server = WebServer(spawn, "--peer", releases.install(PREVIOUS).serve("peer").endpoint)
-        server.wait_for("peers", version="0.14.0")
+        server.wait_for("peers", version="0.15.0")
         server.wait_for("jobs", job=server.submit(range="828000:+100", difficulty=20), status="found")
 
 

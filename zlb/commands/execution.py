@@ -135,5 +135,5 @@ def load_command(text: str, program: str) -> ShellCommand:
 
 @keep_name
 def load_with_words(text: str, script: str, words: Sequence[Sequence[str]], program: str) -> ShellCommand:
-    """The same, for stored jobs and for submitters of the previous release."""
+    """The same, for stored jobs."""
     return load_command(text, program)

@@ -25,7 +25,7 @@ Word = Annotated[int, Meta(ge=0, lt=1 << 32)]
 
 
 AlwaysTrue = bool
-"""A field that only the previous release reads. Fields are encoded by position, so it keeps its place."""
+"""A field that is true of every supported release. Fields are encoded by position, so it keeps its place."""
 
 
 class Message(Struct, array_like=True, frozen=True, gc=False):

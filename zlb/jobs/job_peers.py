@@ -2,7 +2,7 @@
 
 import random
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from functools import partial
 from pathlib import Path
@@ -18,7 +18,6 @@ from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.membership.connections import open_bus
 from zlb.nodes.job_asker import Ask, JobAnswered, JobAsker
-from zlb.wire.capabilities import Capability
 from zlb.wire.job_messages import JobRefused, JobReply
 
 CONNECT_S = 3.0
@@ -117,10 +116,6 @@ class JobPeers:
         return self._in_thread(
             lambda: {neighbours.software_of(node).python for node in neighbours.linked}
         ) - {""}
-
-    def list_lacking(self, capability: Capability, nodes: Iterable[NodeId]) -> list[NodeId]:
-        neighbours = self._node.neighbours
-        return self._in_thread(lambda: [node for node in nodes if not neighbours.supports(node, capability)])
 
     def list_direct_routes(self) -> dict[NodeId, str]:
         """Return the endpoints of the peers that are linked without a relay."""

@@ -32,7 +32,6 @@ from zlb.protocols.membership.permissions import LocalRole, Operation, explain_d
 from zlb.protocols.transfer.bulk_data import BulkData
 from zlb.protocols.transfer.shared_files import SharedFile
 from zlb.wire.call_messages import CALL_MESSAGES, TOKEN_BYTES, BlobStored
-from zlb.wire.capabilities import NO_LOCAL_RESULTS, Capability
 from zlb.wire.function_messages import name_data, write_manifest
 from zlb.wire.messages import LoadUpdate
 
@@ -210,9 +209,6 @@ class CallSubmitter(LinkedNode):
     def _on_peer(self, now: int, node: NodeId) -> None:
         is_volunteer = not self.neighbours.permits(node, Operation.RETURN_PICKLES)
         why = self._explain_unused(node) if is_volunteer else ""
-        is_for_work = not self.calls.config.only_machine  # else it only moves the files of a detached job
-        if is_for_work and not (why or self.neighbours.supports(node, Capability.LOCAL_RESULTS)):
-            why = NO_LOCAL_RESULTS
         if find_machine(node) in self.calls.config.banned:
             why = "it has failed a check earlier, and is banned (see zlb grid bans)"
         self.calls.set_volunteer(now, node, is_volunteer)

@@ -73,13 +73,10 @@ class MonitoredNode(LinkedNode):
         """Return what the coordinators and the worker of this node may ask about its links."""
         return LinkFacts(
             is_trusted_hub=self._is_trusted_hub,
-            compares_versions=self._compares_versions,
-            keeps_tasks_private=self._keeps_tasks_private,
             names_subworkers=True,
             may_sublease=lambda: permits(self.neighbours.find_own_role(), Operation.COORDINATE),
             is_crowded=lambda: self.neighbours.is_crowded,
             is_volunteer=self._is_volunteer,
-            follows_reopening=self._follows_reopening,
             ranks=self._ranks,
             is_browser=lambda worker: worker in self._browsers,
         )
@@ -92,21 +89,6 @@ class MonitoredNode(LinkedNode):
         """Return whether a neighbour is believed about which of its subworkers searched what."""
         links = self.neighbours
         return links.is_linked(node) and links.permits(node, Operation.RETURN_PICKLES)
-
-    def _compares_versions(self, worker: NodeId) -> bool:
-        """Return whether a worker has `Capability.KERNEL_VERSIONS`. A browser has no installed kernels."""
-        if worker in self._browsers or worker == self.neighbours.me:
-            return True
-        return self.neighbours.supports(worker, Capability.KERNEL_VERSIONS)
-
-    def _follows_reopening(self, worker: NodeId) -> bool:
-        if worker in self._browsers or worker == self.neighbours.me:
-            return True
-        return self.neighbours.supports(worker, Capability.REOPENING)
-
-    def _keeps_tasks_private(self, worker: NodeId) -> bool:
-        links = self.neighbours
-        return worker == links.me or links.supports(worker, Capability.PRIVATE_TASKS)
 
     def _ranks(self, worker: NodeId) -> bool:
         links = self.neighbours

@@ -101,11 +101,9 @@ class Tracker(LinkedNode):
         )
         self._founding = Founding(founders or {}, saved.refused, self.neighbours, self.replica, self.registry)
         """Keeps founders apart that were given different lists of members."""
-        self._upgrade = Upgrade(self.neighbours, self.replica, self.registry)
-        """Decides which releases may be members."""
-        self._admin = ClusterAdmin(
-            self.neighbours, self.replica, self.registry, self._founding, self._upgrade
-        )
+        self._upgrade = Upgrade(self.replica, self.registry)
+        """Switches on the commands that older logs lack."""
+        self._admin = ClusterAdmin(self.neighbours, self.replica, self.registry, self._founding)
         """Answers requests about the cluster itself, such as adding a member."""
         logged = read_endpoints(saved.entries)
         self._members = MemberLinks(
@@ -229,7 +227,7 @@ class Tracker(LinkedNode):
                         self.duties.on_beat(now, beat)
             case TransferProgress():
                 self.replica.on_progress(now, src, message)
-            case RaftMessage() if not self._is_too_old(src):
+            case RaftMessage():
                 self._absorb(now, self.replica.on_message(now, src, message))
 
     def _shares_our_log(self, src: NodeId) -> bool:
@@ -245,11 +243,6 @@ class Tracker(LinkedNode):
         if ours.history or not theirs.history:
             return False
         return not voters or not self.replica.log.last  # we are still blank, so any log may become ours
-
-    def _is_too_old(self, node: NodeId) -> bool:
-        if why := self._upgrade.explain_exclusion(node):
-            self._emit_once(why)
-        return bool(why)
 
     def _on_refused(self, now: int, src: Address, message: ErrorReply) -> None:
         if message.code == ErrorCode.WRONG_FOUNDERS:
@@ -351,9 +344,7 @@ class Tracker(LinkedNode):
     def _absorb(self, now: int, effects: list[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, Send):
-                is_withheld = isinstance(effect.message, RaftMessage) and self._is_too_old(NodeId(effect.to))
-                if not is_withheld:
-                    self._out += self._founding.filter(effect)
+                self._out += self._founding.filter(effect)
                 continue
             if not isinstance(effect, Emit):
                 self._out.append(effect)

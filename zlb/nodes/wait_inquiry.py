@@ -11,7 +11,6 @@ from zlb.core.limits import SECOND
 from zlb.core.message import Message
 from zlb.nodes.linked_node import LinkedNode
 from zlb.protocols.membership.links import Links
-from zlb.wire.capabilities import Software
 from zlb.wire.status_messages import JobStatus, StatusRequest
 
 PATIENCE_NS = 2 * SECOND
@@ -27,7 +26,6 @@ class WaitInquiry(LinkedNode):
         self.neighbours = Links(me, incarnation, "", "", [endpoint], QUIET_LINKS, rng, explore=False)
         self.reasons: dict[str, str] = {}
         """By job. One is missing or empty if the job advances, or without an answer."""
-        self.software: Software | None = None
         """What the peer has announced, if it has answered."""
         self._awaited = set(jobs)
 
@@ -37,7 +35,6 @@ class WaitInquiry(LinkedNode):
 
     def _on_event(self, now: int, event: Event) -> None:
         if isinstance(event, NeighbourUp):
-            self.software = self.neighbours.software_of(event.node)
             self._send(event.node, StatusRequest())
 
     def _on_linked(self, now: int, src: NodeId, message: Message) -> None:

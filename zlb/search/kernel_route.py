@@ -23,7 +23,7 @@ from enum import Enum, auto
 from zlb.core.config import Method
 from zlb.core.events import JobEnded
 from zlb.core.ids import Endpoint
-from zlb.core.work import NO_KERNEL_VERSIONS, UNKNOWN_KERNEL
+from zlb.core.work import UNKNOWN_KERNEL
 from zlb.drivers.random_names import draw_node_id
 from zlb.kernels import OTHER_VERSION, kernel_names
 from zlb.search.request import SearchRequest
@@ -59,7 +59,7 @@ def choose_route(request: SearchRequest, origin: Origin) -> Route:
 
 def has_lacked_kernel(ended: JobEnded) -> bool:
     """Return whether a search by name has failed because its machines lack the kernel. Reports say that in words."""
-    reasons = UNKNOWN_KERNEL, OTHER_VERSION, NO_KERNEL_VERSIONS
+    reasons = UNKNOWN_KERNEL, OTHER_VERSION
     return ended.status == "failed" and not ended.tested and any(reason in ended.detail for reason in reasons)
 
 

@@ -2,7 +2,6 @@
 
 import time
 
-from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
 from zlb.membership.grid_membership import find_grid
 from zlb.protocols.membership.permissions import Operation, permits
@@ -10,10 +9,9 @@ from zlb.protocols.tracker.commands import Denied, Forget, NewKernel, Reopen
 from zlb.protocols.tracker.queries import JobLine
 from zlb.search.search_notes import SearchNote, SearchNotes
 from zlb.tracker.tracker_client import Trackers, TrackersRefuse
-from zlb.wire.capabilities import Capability
 
 SWITCH_S = 3.0
-"""How long the trackers may take to switch after the last of them was upgraded."""
+"""How long a new or upgraded cluster may take to switch these commands on."""
 POLL_S = 0.2
 
 
@@ -37,18 +35,9 @@ def forget_search(trackers: Trackers, job: str) -> None:
     _tell(trackers, Forget(job, "" if may_forget_all else trackers.machine), "forget")
 
 
-def require_reopening(trackers: Trackers, job: str, verb: str = "reopen") -> None:
-    """Raise `ZlbError` if a tracker is known to be too old. Ask something first."""
-    if lacking := trackers.list_lacking(Capability.REOPENING):
-        names = humanize.text(", ".join(lacking))
-        why = f"the tracker {names}, which cannot {verb} a search"
-        raise ZlbError(f"{why}: upgrade zlb there, and repeat this command for {job}", ExitCode.FAILED)
-
-
 def _tell(trackers: Trackers, command: Reopen | Forget, verb: str) -> None:
     deadline = time.monotonic() + SWITCH_S
     while time.monotonic() < deadline:
-        require_reopening(trackers, command.job, verb)
         try:
             trackers.tell(command, once=True)
         except TrackersRefuse as refusal:
@@ -57,8 +46,5 @@ def _tell(trackers: Trackers, command: Reopen | Forget, verb: str) -> None:
             time.sleep(POLL_S)
         else:
             return
-    members = trackers.state().members
-    down = [member.node for member in members if not member.linked]
-    names = humanize.text(", ".join(down or [member.node for member in members]))
-    why = f"trackers can {verb} a search only after all of them have run this release at the same time"
-    raise ZlbError(f"{why}: upgrade and start {names}, or remove what is gone", ExitCode.FAILED)
+    why = f"the trackers have not switched on the command to {verb} a search"
+    raise ZlbError(f"{why}: start all of them, or remove those that are gone", ExitCode.FAILED)

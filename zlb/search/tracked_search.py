@@ -37,8 +37,6 @@ from zlb.core.limits import (
 )
 from zlb.core.timers import NEVER
 from zlb.core.work import (
-    NO_KERNEL_VERSIONS,
-    NO_PRIVATE_TASKS,
     NO_RANKING,
     TASK_FAMILY,
     Hit,
@@ -47,7 +45,6 @@ from zlb.core.work import (
     Row,
     SearchJob,
     StopRule,
-    is_private_task,
 )
 from zlb.drivers.state_dir import State
 from zlb.drivers.stop_token import StopToken
@@ -84,7 +81,7 @@ from zlb.search.request import SearchRequest, parse_call_verification
 from zlb.search.run import UNCLAIMED, Listener, OpenSearch
 from zlb.search.search_bans import ban_cheat, warn_of_banned_work
 from zlb.search.search_notes import SearchNote, SearchNotes
-from zlb.search.wait_reasons import ask_coordinators, name_outdated_peer
+from zlb.search.wait_reasons import ask_coordinators
 from zlb.tracker import tracker_client
 from zlb.tracker.hit_reader import HitReader
 from zlb.tracker.tracker_client import Trackers, TrackersRefuse
@@ -134,8 +131,8 @@ def fetch_earlier_ranges(trackers: Trackers, job: JobId) -> tuple[Span, ...]:
 def explain_kept_cheat(trackers: Trackers, request: SearchRequest, accused: Iterable[Accusation]) -> str:
     """Return why none of a job's integers count as searched; empty if they do.
 
-    A coordinator of the previous release keeps some work of a cheat, and the log does not say which. In a held search
-    it gives the credit for that to `OTHERS`.
+    In a search that an old release has stored, some work of a cheat may still count, and the log does not say which.
+    In a held search, `OTHERS` has the credit for that.
     """
     caught = {one.node if one.is_browser else find_machine(one.node): one.node for one in accused}
     if not caught:
@@ -150,7 +147,7 @@ def explain_kept_cheat(trackers: Trackers, request: SearchRequest, accused: Iter
         cheat = caught.get(line.node) or caught.get(find_machine(line.node))
         if cheat and line.integers > 0:
             why = f"{cheat} has failed a check, and its coordinator has not repeated all of its work"
-            return f"{why}: upgrade zlb on the peers, and submit it again"
+            return f"{why}: submit it again"
     return ""
 
 
@@ -214,7 +211,6 @@ class TrackedSearch(OpenSearch):
         self._moved_at = time.monotonic_ns()
         self._ask_after_ns = ASK_NS
         self._coordinators_reason = ""
-        self._outdated_peer = ""
         self._leave_at = NEVER if request.timeout_ns is None else time.monotonic_ns() + request.timeout_ns
         self._woken: queue.SimpleQueue[None] = make_queue()
         self._following = self.enter_context(ExitStack())
@@ -236,10 +232,6 @@ class TrackedSearch(OpenSearch):
             **asdict(self.request.with_options(depth=job_depth(), submitter=self.trackers.machine).options),
         )
         tracker_client.require_fit(command)
-        if command.kernel_version:
-            self._require_capability(Capability.KERNEL_VERSIONS, NO_KERNEL_VERSIONS)
-        if self._is_private():
-            self._require_capability(Capability.PRIVATE_TASKS, NO_PRIVATE_TASKS)
         if job.rule.is_ranked:
             self._require_capability(Capability.RANKING, NO_RANKING)
         self.is_sent = True
@@ -251,9 +243,6 @@ class TrackedSearch(OpenSearch):
                 raise tracker_client.TrackersUnreachable(str(error), error.exit_code) from None
             raise
         self._notes.write(replace(SearchNote.describe(self.request), cluster=self.trackers.cluster_id))
-
-    def _is_private(self) -> bool:
-        return is_private_task(self.request.job.kernel, self.request.options.admits_volunteers)
 
     def _require_capability(self, capability: Capability, otherwise: str) -> None:
         """Trackers without it could appoint a coordinator that lacks it too."""
@@ -434,9 +423,7 @@ class TrackedSearch(OpenSearch):
         if why := explain_priority(line, self.trackers.list_jobs()):
             return why
         if not line.coordinator:
-            if self._is_private() and self._is_time_to_ask(still_ns):
-                self._outdated_peer = name_outdated_peer(self.trackers, line)
-            return self._outdated_peer or UNCLAIMED
+            return UNCLAIMED
         if self._is_time_to_ask(still_ns):
             self._coordinators_reason = humanize.text(
                 ask_coordinators(self.trackers, [line]).get(line.job, "")

@@ -5,19 +5,16 @@ import random
 import time
 from collections.abc import Iterable
 
-from zlb.core import humanize
 from zlb.core.endpoints import is_local, is_relayed
 from zlb.core.errors import ZlbError
 from zlb.core.held_searches import is_held
 from zlb.core.ids import Endpoint
-from zlb.core.work import NO_PRIVATE_TASKS
 from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor
 from zlb.membership.connections import open_bus
 from zlb.nodes.wait_inquiry import WaitInquiry
 from zlb.protocols.tracker.queries import JobLine
 from zlb.tracker.tracker_client import Trackers
-from zlb.wire.capabilities import Capability
 
 
 def ask_coordinators(trackers: Trackers, lines: Iterable[JobLine]) -> dict[str, str]:
@@ -31,20 +28,6 @@ def ask_coordinators(trackers: Trackers, lines: Iterable[JobLine]) -> dict[str, 
         if inquiry := _inquire(trackers, coordinator, jobs):
             reasons |= inquiry.reasons
     return reasons
-
-
-def name_outdated_peer(trackers: Trackers, line: JobLine) -> str:
-    """For a private task without a coordinator: name a peer that is too old to become one; "" if none is found.
-
-    Only one is asked. If age is the cause, all are too old.
-    """
-    peers = trackers.list_peers()
-    inquiry = _inquire(trackers, peers[0].node, [line.job]) if peers else None
-    if inquiry is None or inquiry.software is None:
-        return ""
-    if Capability.PRIVATE_TASKS in inquiry.software.capabilities:
-        return ""
-    return f"waiting for a coordinator: {humanize.text(peers[0].node)} {NO_PRIVATE_TASKS}"
 
 
 def _inquire(trackers: Trackers, node: str, jobs: list[str]) -> WaitInquiry | None:

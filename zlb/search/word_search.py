@@ -21,7 +21,7 @@ from zlb.core.work import Hit, Hits, Oracle, SearchJob, StopRule
 from zlb.drivers.random_names import draw_job_id
 from zlb.drivers.stop_token import StopToken
 from zlb.drivers.system.this_process import save_address_space
-from zlb.kernels import OWN, Kernel, KernelError, copies
+from zlb.kernels import OWN, Kernel, KernelError
 from zlb.kernels.hashes.kernel import HashKernel
 from zlb.kernels.hashes.searching.words import get_finder
 from zlb.kernels.host import measure_free_address_space
@@ -128,10 +128,6 @@ class WordSearch:
             status, detail = "cancelled", "timeout"
         except JobFailed as error:  # a part could not be run
             status, detail = "failed", error.reason
-        except ImportError as error:
-            if copies.__name__ not in str(error):
-                raise
-            status, detail = "failed", f"a peer's {copies.TOO_OLD}"
         finally:
             self._results.close()
         return self._end(status, detail, done)

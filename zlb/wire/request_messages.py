@@ -59,7 +59,7 @@ class RequestsOffer(Message, frozen=True):
     batches: Annotated[tuple[BatchSize, ...], Meta(max_length=limits.SERVED_TASKS_MAX)] = ()
     """For each of `tasks`, how many requests can share a run. Empty means 1 for all."""
     bytes_max: Count = limits.REQUEST_BYTES_MAX
-    """The largest `params` that the peer takes. Only the previous release reads it."""
+    """The largest `params` that the peer takes. No supported release reads it, but it keeps its place."""
     origins: Annotated[tuple[Text, ...], Meta(max_length=limits.SERVED_TASKS_MAX)] = ()
     """The module and name of each of `tasks`. Empty if unknown: the previous release sends none."""
 
@@ -80,7 +80,7 @@ class SentRequest(Struct, array_like=True, frozen=True, gc=False):
     start_by: Count = 0
     """The time on the peer's clock after which it must not start; 0 if there is none."""
     bytes_max: Count = limits.REQUEST_BYTES_MAX
-    """The largest result that the client takes. Only the previous release reads it."""
+    """The largest result that the client takes. No supported release reads it, but it keeps its place."""
     feeds: Annotated[bytes, Meta(max_length=limits.REQUEST_FEEDS_BYTES_MAX)] = b""
     """The versions that the client's feeds had at `submit`, as a trailer of `drivers.feed_versions`."""
 

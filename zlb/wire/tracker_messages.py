@@ -109,11 +109,9 @@ class Beat(Struct, array_like=True, frozen=True, gc=False):
     may_coordinate: bool = True
     """Whether its role allows that. The leader may have no link with it."""
     runs_puzzles: AlwaysTrue = True
-    compares_versions: bool = False
-    """Whether it has announced `Capability.KERNEL_VERSIONS`."""
+    compares_versions: AlwaysTrue = True
     declined: DeclinedJobs = ()
-    keeps_tasks_private: bool = False
-    """Whether it has announced `Capability.PRIVATE_TASKS`."""
+    keeps_tasks_private: AlwaysTrue = True
     ranks: bool = False
     """Whether it has announced `Capability.RANKING`."""
 

@@ -255,14 +255,6 @@ class BreakableGrid:
 
     def _downgrade(self, part: str, job: str) -> Callable[[], None] | None:
         role = MACHINE_OF.get(part, "keeper")
-        if (
-            role == "tracker"
-        ):  # it cannot apply this release's log, so it must refuse its data and leave that whole
-            self.servers[role].kill()
-            refused = self.run(role, ["zlb", "tracker", *self.servers[role].options], PREVIOUS)
-            if "snapshot" not in refused.stderr:
-                raise Stuck(f"the previous release has not refused the data: {refused.stderr}")
-            return None
         if role != "laptop":
             self.restart(role, PREVIOUS)
             return lambda: self.restart(role)

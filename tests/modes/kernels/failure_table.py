@@ -23,10 +23,10 @@ NO_TRACKER = "no tracker answers"
 FATES = "killed", "killed repeatedly", "hung", "disk full", "disk lost", "revoked", "older"
 TABLE = {
     "laptop":             (ITSELF, ITSELF,    ITSELF,     ITSELF,     ITSELF,   "revoked", ITSELF),
-    "keeper's peer":      (ITSELF, ITSELF,    SILENT,     ITSELF,     SILENT,   SILENT,    "confirm"),
-    "runner":             (ITSELF, "crashed", "runner",   ITSELF,     SILENT,   SILENT,    "confirm"),
-    "keeper's worker":    (ITSELF, ITSELF,    "confirm",  ITSELF,     ITSELF,   SILENT,    "confirm"),
-    "tracker":            (ITSELF, ITSELF,    NO_TRACKER, NO_TRACKER, "backup", "backup",  NO_TRACKER),
+    "keeper's peer":      (ITSELF, ITSELF,    SILENT,     ITSELF,     SILENT,   SILENT,    ITSELF),
+    "runner":             (ITSELF, "crashed", "runner",   ITSELF,     SILENT,   SILENT,    ITSELF),
+    "keeper's worker":    (ITSELF, ITSELF,    "confirm",  ITSELF,     ITSELF,   SILENT,    ITSELF),
+    "tracker":            (ITSELF, ITSELF,    NO_TRACKER, NO_TRACKER, "backup", "backup",  ITSELF),
     "volunteer's peer":   (ITSELF, ITSELF,    ITSELF,     ITSELF,     ITSELF,   ITSELF,    ITSELF),
     "volunteer's worker": (ITSELF, ITSELF,    ITSELF,     ITSELF,     ITSELF,   ITSELF,    ITSELF),
 }  # fmt: skip

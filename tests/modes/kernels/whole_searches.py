@@ -157,8 +157,8 @@ class WholeSearch:
     def is_valid(self) -> bool:
         if self.fault in ("machine raises", "slow start") and (self.place != "peers" or self.is_verified):
             return False
-        if self.fault == "old peer" and (self.place != "peers" or self.is_verified):
-            return False  # it gets no work, so a quorum of the two peers would wait
+        if self.fault == "old peer" and self.place != "peers":
+            return False
         if self.is_long and (
             self.fault in FAULTY_LINES or self.keeps_failures or TEXT_PARAMETERS not in self._drawn.source
         ):

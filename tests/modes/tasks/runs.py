@@ -201,8 +201,6 @@ class TaskRun:
                 yield "a volunteer has seen a request"
             elif not self.quorum:
                 yield "a volunteer has run it unasked"
-        if self.third_peer == "older" and THIRD in hosts and not (self.is_balanced or self.quorum):
-            yield "it has run on an older peer, which might pass it on to volunteers"
         is_announced = not self.is_balanced and "may still run" in said
         for cancel in (note for note in notes if note.what == "cancel"):
             is_late = any(float(start.at) > float(cancel.at) + CANCEL_S for start in starts)

@@ -10,14 +10,14 @@ from zlb.core.config import NeighboursConfig
 from zlb.core.effects import Emit, Send
 from zlb.core.errors import ErrorCode
 from zlb.protocols.membership.links import Links
-from zlb.wire.capabilities import BRIEF, CURRENT, UNANNOUNCED, Capability, Software
+from zlb.wire.capabilities import BRIEF, CURRENT, UNANNOUNCED, Software
 from zlb.wire.messages import Hello, Welcome
 
 AT = "tcp://127.0.0.1:7001"
 LATER = Software("9.0.0", 2, 7, ("later",))
 TOO_NEW = Software("9.0.0", 7, 7)
-PREVIOUS = Software("0.14.0", 2, 2)
-TOO_OLD = Software("0.13.0", 2, 2, CURRENT.capabilities)
+PREVIOUS = Software("0.15.0", 2, 3)
+TOO_OLD = Software("0.14.0", 2, 2, CURRENT.capabilities)
 
 
 @pytest.fixture
@@ -40,34 +40,27 @@ def test_a_downgraded_neighbour_loses_its_capabilities(links: Links) -> None:
     assert links.is_linked("a") and links.software_of("a") == PREVIOUS
 
 
-@pytest.mark.parametrize("theirs", [PREVIOUS, Software("0.14.10", 2, 2), Software("1.0.0", 3, 4), BRIEF])
+@pytest.mark.parametrize("theirs", [PREVIOUS, Software("1.0.0", 4, 5), BRIEF])
 def test_a_supported_release_is_linked_in_both_directions(links: Links, theirs: Software) -> None:
     links.on_hello(0, "from 1", Hello("a", 1, AT, "", "", software=theirs))
     links.on_welcome(0, Welcome("b", 1, AT, "", "", (), software=theirs))
     assert list(links.linked) == ["a", "b"]
 
 
-def test_the_previous_release_may_greet_briefly_without_saying_what_it_runs(links: Links) -> None:
-    links.on_hello(0, "from 1", Hello("a", 1, "", "", ""))
-    assert links.is_linked("a") and not links.supports("a", Capability.BULK_LANE)
-
-
-def test_a_brief_greeting_that_names_an_old_release_is_refused(links: Links) -> None:
-    links.on_hello(0, "from 1", Hello("a", 1, "", "", "", software=TOO_OLD))
+@pytest.mark.parametrize("theirs", [TOO_OLD, UNANNOUNCED])
+def test_a_brief_greeting_of_an_old_release_is_refused(links: Links, theirs: Software) -> None:
+    links.on_hello(0, "from 1", Hello("a", 1, "", "", "", software=theirs))
     assert not links.linked
 
 
 def test_all_that_the_previous_release_asks_for_is_announced() -> None:
-    asked = (
-        "status bulk-lane calls evict-by-end feed-names held-searches jobs keep-alive large-certificates "
-        "member-list member-names progress puzzles requests roster-changes slots subworker-bans"
-    )
+    asked = "bulk-lane reopening kernel-versions private-tasks local-results"
     assert set(asked.split()) <= set(CURRENT.capabilities)
 
 
 def test_a_dialler_names_a_listener_that_is_too_old(links: Links) -> None:
     [report] = links.on_welcome(0, Welcome("lab", 1, AT, "", "", (), software=TOO_OLD))
-    assert report.event.detail == "upgrade zlb on lab: it runs 0.13.0, but this node needs 0.14.0 or later"
+    assert report.event.detail == "upgrade zlb on lab: it runs 0.14.0, but this node needs 0.15.0 or later"
     assert links.refusal_at(AT) == report.event.detail
     assert not links.linked
 

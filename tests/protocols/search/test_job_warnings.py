@@ -2,12 +2,9 @@
 
 from random import Random
 
-import pytest
-
 from tests.support import assigned_jobs, subleases
 from tests.support.leader_duties import AT, Throne
 from tests.support.link_facts import MEMBER
-from zlb.core.config import Method
 from zlb.core.ids import RunId
 from zlb.core.limits import MS, SECOND, TEXT_BYTES_MAX, WARNINGS_PER_JOB_MAX
 from zlb.core.work import Searched, StopRule
@@ -86,38 +83,15 @@ def test_a_declined_job_can_be_cancelled_and_is_then_forgotten() -> None:
 
 def test_a_declined_job_goes_to_another_peer() -> None:
     throne = Throne()
-    throne.duties.on_beat(0, Beat("stale", 1, AT, 1, compares_versions=True))
+    throne.duties.on_beat(0, Beat("stale", 1, AT, 1))
     throne.commit(Submit("j", "", "", "k", b"", ((1, 9),), StopRule.ALL, 0, kernel_version="a.b"))
     throne.settle()
-    throne.duties.on_beat(0, Beat("current", 1, AT, 1, compares_versions=True))
+    throne.duties.on_beat(0, Beat("current", 1, AT, 1))
     throne.settle()
     assert throne.coordinators() == ["stale"]
-    throne.duties.on_beat(0, Beat("stale", 1, AT, 1, compares_versions=True, declined=("j",)))
+    throne.duties.on_beat(0, Beat("stale", 1, AT, 1, declined=("j",)))
     throne.settle()
     assert throne.coordinators() == ["current"]
-
-
-@pytest.mark.parametrize("options", [{}, {"uses_volunteers": True}, {"verify": Method.QUORUM, "copies": 2}])
-def test_an_older_peer_coordinates_a_named_task_only_if_that_admits_volunteers(options) -> None:
-    throne = Throne()
-    throne.beat("old")
-    throne.commit(Submit("j", "", "", "task:t", b"", ((1, 9),), StopRule.ALL, 0, **options))
-    throne.settle()
-    assert throne.coordinators() == ["old" if options else ""]
-    throne.duties.on_beat(0, Beat("new", 1, AT, 1, keeps_tasks_private=True))
-    throne.settle()
-    assert throne.coordinators() == ["old" if options else "new"]
-
-
-def test_only_a_peer_that_compares_versions_coordinates_a_job_with_one() -> None:
-    throne = Throne()
-    throne.beat("old")
-    throne.commit(Submit("j", "", "", "k", b"", ((1, 9),), StopRule.ALL, 0, kernel_version="a.b"))
-    throne.settle()
-    assert throne.coordinators() == [""]
-    throne.duties.on_beat(0, Beat("new", 1, AT, 1, compares_versions=True))
-    throne.settle()
-    assert throne.coordinators() == ["new"]
 
 
 def test_only_a_peer_that_ranks_coordinates_a_search_for_the_best() -> None:

@@ -319,9 +319,7 @@ def test_a_follower_tells_the_leader_who_may_not_coordinate() -> None:
     service = RosterService(owner, links, SimpleNamespace(me="t2", known_leader="t1"), Registry(), Timers())
     service.on_heartbeat(0, NodeId("p1"), Heartbeat(1, AT, 1, 0), None)
     service.forward_heartbeats()
-    assert owner.flush()[-1].message.beats == (
-        Beat("p1", 1, AT, 1, False, compares_versions=True, keeps_tasks_private=True, ranks=True),
-    )
+    assert owner.flush()[-1].message.beats == (Beat("p1", 1, AT, 1, False, ranks=True),)
 
 
 # -- the queue of jobs

@@ -14,7 +14,6 @@ from zlb.calls.engines.engine_runner import search_slice
 from zlb.calls.engines.engine_size import follow_size
 from zlb.core.ids import RunId
 from zlb.core.work import (
-    NO_KERNEL_VERSIONS,
     NO_RANKING,
     Hits,
     Outcome,
@@ -83,8 +82,6 @@ class EngineRuns(RunExecutor):
                     self._submit(run_id, work, retries - 1)
                     return
                 outcome = WorkFailed(describe_engine_error(error))
-                if isinstance(error, TypeError) and search_slice.__name__ in str(error):
-                    outcome = WorkFailed(
-                        f"an engine's worker {NO_RANKING if work.bar else NO_KERNEL_VERSIONS}"
-                    )
+                if work.bar and isinstance(error, TypeError) and search_slice.__name__ in str(error):
+                    outcome = WorkFailed(f"an engine's worker {NO_RANKING}")
         self._end(run_id, outcome)

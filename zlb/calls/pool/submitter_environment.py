@@ -86,7 +86,7 @@ class SubmitterEnvironment(Struct, array_like=True):
         has_zlb = not self.package_file or os.path.exists(self.package_file)
         if not os.path.exists(self.python) or (needs_zlb and not has_zlb):
             problem = "is gone"
-        elif explain_old_python(self.python_version) and not (needs_zlb and self._has_earlier_zlb()):
+        elif explain_old_python(self.python_version):
             problem = f"has Python {self.python_version}, which is too old for this zlb"
         else:
             return ""
@@ -98,10 +98,6 @@ class SubmitterEnvironment(Struct, array_like=True):
     def has_supported_zlb(self) -> bool:
         """Return whether its installation has a release that works with this one. Raise `OSError`."""
         return self._read_release() >= read_release(OLDEST_RELEASE)
-
-    def _has_earlier_zlb(self) -> bool:
-        """Return whether it has a supported release before this one, which may still run on its Python."""
-        return read_release(OLDEST_RELEASE) <= self._read_release() < read_release(CURRENT.release)
 
     def _read_release(self) -> list[int]:
         if not self.package_file:

@@ -5,8 +5,6 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from msgspec.structs import replace
-
 from zlb.calls.packing.resources import STANDBY_VARIABLE
 from zlb.core import humanize
 from zlb.core.errors import ExitCode, ZlbError
@@ -22,7 +20,7 @@ from zlb.membership.grid_target import GridTarget
 from zlb.membership.signing_key import own_key
 from zlb.protocols.jobs.choice import Rank, choose_best, explain_refusals, explain_unfit_standby, list_cut_off
 from zlb.protocols.membership.admission import fingerprint_of
-from zlb.wire.capabilities import CURRENT, NO_LOCAL_RESULTS, Capability
+from zlb.wire.capabilities import CURRENT
 from zlb.wire.job_messages import AskToKeep, KeeperOffer
 
 if TYPE_CHECKING:
@@ -76,13 +74,8 @@ class _Offers:
             node: reply.offer or KeeperOffer("", bytes(32), reply.refusal, False, 0, "")
             for node, reply in replies.items()
         }
-        for node in peers.list_lacking(Capability.LOCAL_RESULTS, self.all):
-            self.all[node] = replace(self.all[node], refusal=NO_LOCAL_RESULTS)
         self.others = {node: offer for node, offer in self.all.items() if find_machine(node) != peers.machine}
         self._refusals = explain_refusals(self.others)
-        self._refusals |= {
-            node: offer.refusal for node, offer in self.all.items() if offer.refusal == NO_LOCAL_RESULTS
-        }
         banned = read_bans(state_dir)
         self._refusals |= {node: BANNED for node in self.others if find_machine(node) in banned}
         self._routes = peers.list_direct_routes()

@@ -20,6 +20,3 @@ hits load that one copy. `search/copies/` makes it, and decides what happens if 
     variable_digests.py   digests the variables that a kernel reaches
     user_modules.py       finds the user's modules among those that it imports
 """
-
-TOO_OLD = "zlb is too old to search with a kernel that is sent: upgrade zlb there"
-"""Said of a machine that cannot import this package."""

@@ -16,7 +16,6 @@ from zlb.protocols.tracker.commands import unpack
 from zlb.protocols.tracker.founding import Founding
 from zlb.protocols.tracker.leader_duties import LeaderDuties
 from zlb.protocols.tracker.registry import Registry
-from zlb.protocols.tracker.upgrade import Upgrade
 from zlb.wire.tracker_messages import (
     Ask,
     AskOutcome,
@@ -36,13 +35,11 @@ class JoiningTracker(NamedTuple):
 
 
 class ClusterAdmin(Core):
-    def __init__(
-        self, neighbours: Links, replica: Replica, registry: Registry, founding: Founding, upgrade: Upgrade
-    ) -> None:
+    def __init__(self, neighbours: Links, replica: Replica, registry: Registry, founding: Founding) -> None:
         super().__init__()
         self.me = neighbours.me
         self.neighbours, self.replica, self.registry = neighbours, replica, registry
-        self._founding, self._upgrade = founding, upgrade
+        self._founding = founding
         self._candidate: JoiningTracker | None = None
 
     def on_request(
@@ -80,13 +77,13 @@ class ClusterAdmin(Core):
             self._candidate = self._candidate._replace(why=why)
 
     def _why_not_added(self, now: int, node: str, endpoint: str) -> str:
-        """Return why a tracker cannot become a member now: it is silent, too old, or has another cluster's log."""
+        """Return why a tracker cannot become a member now: it is silent, or has another cluster's log."""
         if self.replica.leader is None or node in members(self.replica.configuration):
             return ""  # the replica has an answer
         if not self.registry.history:
             return Refusal.CHANGE_PENDING
         if self.neighbours.cluster_of(NodeId(node)):
-            return self._upgrade.explain_exclusion(NodeId(node))
+            return ""
         known, self._candidate = self._candidate, None
         if known is None or known[:2] != (node, endpoint) or now >= known.until:
             known = JoiningTracker(node, endpoint, 0)

@@ -7,7 +7,6 @@ from zlb.core.ids import JobId, NodeId
 from zlb.core.limits import SECOND
 from zlb.core.load import Load
 from zlb.core.timers import NEVER
-from zlb.core.work import is_private_task
 from zlb.protocols.membership.failure_detector import FailureDetector
 from zlb.protocols.membership.links import Links
 from zlb.protocols.membership.permissions import Operation, find_kernel_operation
@@ -55,12 +54,8 @@ class LeaderDuties:
         self.registry = registry
         self._view_loads = view_loads
         self._may_coordinate = may_coordinate
-        self._compare_versions: set[NodeId] = set()
-        """The peers whose heartbeats have shown `Capability.KERNEL_VERSIONS`."""
-        self._keep_tasks_private: set[NodeId] = set()
-        """The same for `Capability.PRIVATE_TASKS`."""
         self._rank: set[NodeId] = set()
-        """The same for `Capability.RANKING`."""
+        """The peers whose heartbeats have shown `Capability.RANKING`."""
         self._declined: dict[NodeId, tuple[str, ...]] = {}
         """The jobs that each peer has declined in its last heartbeat."""
         self._unfit: set[NodeId] = set()
@@ -92,12 +87,6 @@ class LeaderDuties:
         is_unfit = not (beat.may_coordinate and self._may_coordinate(node, ""))
         if is_unfit != (node in self._unfit):
             self._unfit ^= {node}
-            self._assigned_for = None
-        if beat.compares_versions != (node in self._compare_versions):
-            self._compare_versions ^= {node}
-            self._assigned_for = None
-        if beat.keeps_tasks_private != (node in self._keep_tasks_private):
-            self._keep_tasks_private ^= {node}
             self._assigned_for = None
         if beat.ranks != (node in self._rank):
             self._rank ^= {node}
@@ -141,8 +130,6 @@ class LeaderDuties:
                 self.heartbeats.forget(node)
                 self._joining.pop(node, None)
                 self._unfit.discard(node)
-                self._compare_versions.discard(node)
-                self._keep_tasks_private.discard(node)
                 self._rank.discard(node)
                 self._declined.pop(node, None)
             self._proposals.append(Leave(tuple(gone)))
@@ -238,10 +225,6 @@ class LeaderDuties:
                 self._stall_at = min(self._stall_at, now + STALL_NS)
                 continue
             fit = [node for node in coordinated if self._is_fit(node, job)]
-            if jobs[job].spec.kernel_version:
-                fit = [node for node in fit if node in self._compare_versions]
-            if is_private_task(jobs[job].spec.kernel, jobs[job].spec.admits_volunteers):
-                fit = [node for node in fit if node in self._keep_tasks_private]
             if jobs[job].spec.rule.is_ranked:
                 fit = [node for node in fit if node in self._rank]
             node = min(fit, key=order, default=None)

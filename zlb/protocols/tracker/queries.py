@@ -68,7 +68,7 @@ class JobLine(Struct, frozen=True, array_like=True):
     elapsed_ns: int
     submitted_wall_ns: int
     still_ns: int | None = None
-    """How long an open job has made no progress. The previous release does not tell."""
+    """How long an open job has made no progress."""
     is_kept: bool = False
     """Whether it is a detached search that is open, failed or unread, and so is not evicted."""
     new_folder: str = ""

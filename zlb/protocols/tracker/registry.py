@@ -11,7 +11,7 @@ Invariants:
 * No job in `kept` is evicted, except by `Forget`.
 
 During a rolling upgrade, replicas of two releases apply the same log. So the effect of a command never changes with the
-release: a new rule is switched on by a command of its own, once every member supports it (see `upgrade.py`).
+release: a new rule is switched on by a command of its own (see `upgrade.py`).
 """
 
 from collections.abc import Callable, Iterable
@@ -74,8 +74,7 @@ from zlb.protocols.tracker.job_entry import JobEntry
 from zlb.wire.feed_messages import Subscription
 
 SNAPSHOT_FORMAT = TRACKER_SNAPSHOT
-"""Version 1 is the array `_RegistryState`. It cannot grow: the previous release, which receives our snapshots
-during a rolling upgrade, refuses a longer one. Version 2, the map `_StateWithEviction`, follows `EvictByEnd`, and
+"""Version 1 is the array `_RegistryState`. Version 2, the map `_StateWithEviction`, follows `EvictByEnd`, and
 version 3 `AllowReopening`. A snapshot with a ranked job has version 4."""
 
 _DECODER = msgspec.msgpack.Decoder(Commands)

@@ -107,9 +107,7 @@ class RosterService(Subcore):
             listen,
             heartbeat.slots,
             self._may_coordinate(src, ""),
-            compares_versions=self.neighbours.supports(src, Capability.KERNEL_VERSIONS),
             declined=heartbeat.declined,
-            keeps_tasks_private=self.neighbours.supports(src, Capability.PRIVATE_TASKS),
             ranks=self.neighbours.supports(src, Capability.RANKING),
         )
         self._peers[src] = heartbeat.version

@@ -30,7 +30,7 @@ from zlb.membership.grid_target import GridTarget, find_grid_peers
 from zlb.protocols.tracker.commands import OPEN, NewKernel
 from zlb.protocols.tracker.queries import JobLine, WatchJob
 from zlb.search.hit_limit import check_hit_limit
-from zlb.search.reopening import reopen_search, require_reopening
+from zlb.search.reopening import reopen_search
 from zlb.search.request import SearchRequest
 from zlb.search.start import prepare_for_trackers
 from zlb.search.tracked_search import TrackedSearch
@@ -187,7 +187,6 @@ def replace_kernel(request: SearchRequest, terms: HeldCallTerms, trackers: Track
 
     The earlier kernel stays in its folder until the trackers have switched, so a failure before that loses nothing.
     """
-    require_reopening(trackers, line.job)
     request = request._replace(job=request.job._replace(kernel=name_kernel(request.job.kernel)))
     with HeldKernel(request, terms, draw_job_id(RUN_PREFIX)) as kernel:
         with ExitStack() as on_failure:

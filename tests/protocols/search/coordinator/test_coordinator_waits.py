@@ -1,8 +1,6 @@
 """A job that waits for somebody says so, and what only a part of a quorum has searched is not done."""
 
-import pytest
-
-from tests.support.coordinators import MEMBER, A, B, coordinator, emitted, lease, part, report
+from tests.support.coordinators import A, B, coordinator, emitted, lease, part, report
 from zlb.core.config import CoordinatorConfig, Method
 from zlb.core.events import JobEnded, JobWaits
 from zlb.core.limits import SECOND
@@ -29,16 +27,6 @@ def test_a_job_says_once_that_nobody_takes_anything_of_it() -> None:
     core.on_lease_report(33 * SECOND, A, report(part(1, 1, 50, ended=True)))
     assert told_to_wait(core, 34, 36, 37) == [""]
     assert len(told_to_wait(core, 39, 45)) == 1
-
-
-@pytest.mark.parametrize(("epoch", "is_named"), [(1, False), (2, True)])
-def test_a_peer_that_may_ignore_a_reopened_job_is_named(epoch: int, is_named: bool) -> None:
-    links = MEMBER._replace(follows_reopening=lambda node: node != B)
-    core = coordinator(epoch=epoch, links=links)
-    core.on_neighbour(0, A)
-    core.on_neighbour(0, B)
-    (said,) = told_to_wait(core, 10, 12, 14, 15, 16, 30)
-    assert said.startswith(f"{B} may ignore a search that was retried") == is_named
 
 
 def test_a_job_says_that_nobody_is_there_and_when_the_last_one_has_left() -> None:

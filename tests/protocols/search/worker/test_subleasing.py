@@ -26,7 +26,7 @@ from zlb.core.errors import ErrorCode
 from zlb.core.ids import NodeId
 from zlb.core.limits import ANCESTORS_MAX, CHILDREN_MAX, MS, SECOND
 from zlb.core.timers import NEVER
-from zlb.core.work import NO_KERNEL_VERSIONS, NO_RANKING
+from zlb.core.work import NO_RANKING
 from zlb.wire.messages import (
     ErrorReply,
     JobAdvert,
@@ -147,16 +147,6 @@ def test_a_volunteer_can_neither_see_nor_answer_a_named_task_that_does_not_admit
     for message in TaskRequest("j", 1, 1, 1, 1.0, False), TaskReport("j", 1, 1, ()):
         sent = it.do(it.core.on_subworker(it.now, K, message))
         assert sent == [(K, JobClosed("j", "this job does not use volunteers"))]
-
-
-def test_an_older_peer_gets_no_part_of_a_search_with_an_installed_kernel() -> None:
-    it = bench()
-    it.core._jobs[J].spec = replace(SPEC, kernel_version="a.b")
-    it.core.subleasing.links = MEMBER._replace(compares_versions=lambda node: node != K)
-    sent = it.do(it.core.on_subworker(it.now, K, TaskRequest("j", 1, 1, 1, 1.0, False)))
-    assert sent == [(K, JobClosed("j", f"this peer {NO_KERNEL_VERSIONS}"))]
-    assert it.core._jobs[J].warnings.take()[0].startswith("k gets no work")
-    assert it.ask(L).leases
 
 
 def test_sublets_are_slices_of_the_newest_lease() -> None:

@@ -15,7 +15,7 @@ from zlb.core.events import JobWarning
 from zlb.core.ids import JobId, LeaseId, NodeId
 from zlb.core.limits import TEAM_NAMED_MAX, TEXT_BYTES_MAX
 from zlb.core.node import Core
-from zlb.core.work import NO_KERNEL_VERSIONS, NO_PRIVATE_TASKS, NO_RANKING
+from zlb.core.work import NO_RANKING
 from zlb.protocols.search.coordinator.chunk_size import ChunkSizer
 from zlb.protocols.search.coordinator.stalls import StalledLeases
 from zlb.protocols.search.coordinator.worker_records import WorkerRecord, WorkerRecords
@@ -37,10 +37,6 @@ class LinkFacts(NamedTuple):
 
     is_trusted_hub: Callable[[NodeId], bool]
     """Whether a worker is believed about its subworkers."""
-    compares_versions: Callable[[NodeId], bool]
-    """Whether a worker has `Capability.KERNEL_VERSIONS`."""
-    keeps_tasks_private: Callable[[NodeId], bool]
-    """Whether a worker has `Capability.PRIVATE_TASKS`."""
     names_subworkers: bool
     """Whether certificates have rows for subworkers, and not only for their hubs."""
     may_sublease: Callable[[], bool]
@@ -51,8 +47,6 @@ class LinkFacts(NamedTuple):
     """Whether a worker's role is below that of a submitter."""
     has_idle_neighbour: Callable[[], bool] = lambda: True
     """Whether a neighbour may be looking for work. Only peers know the loads of their neighbours."""
-    follows_reopening: Callable[[NodeId], bool] = lambda node: True
-    """Whether a worker has `Capability.REOPENING`. Others ignore a job that they have seen end."""
     ranks: Callable[[NodeId], bool] = lambda node: True
     """Whether a worker has `Capability.RANKING`."""
     is_browser: Callable[[NodeId], bool] = lambda node: False
@@ -60,8 +54,6 @@ class LinkFacts(NamedTuple):
 
 NO_LINKS = LinkFacts(
     is_trusted_hub=lambda node: False,
-    compares_versions=lambda node: True,
-    keeps_tasks_private=lambda node: True,
     names_subworkers=False,
     may_sublease=lambda: False,
     is_crowded=lambda: False,
@@ -99,10 +91,6 @@ class LeaseServer(Core):
 
     def explain_outdated(self, node: NodeId) -> str:
         """Return why a worker's release cannot run the job; empty if it can. This is no ban: it may be upgraded."""
-        if self._has_kernel_version() and not self.links.compares_versions(node):
-            return NO_KERNEL_VERSIONS
-        if self.is_private() and not self.links.keeps_tasks_private(node):  # it might pass the job on
-            return NO_PRIVATE_TASKS
         if self._is_ranked() and not self.links.ranks(node):
             return "is a browser, which ranks no hits" if self.links.is_browser(node) else NO_RANKING
         return ""
@@ -185,10 +173,6 @@ class LeaseServer(Core):
         self._emit(JobWarning(self.job_id, text))
 
     def _is_ranked(self) -> bool:
-        raise NotImplementedError
-
-    def _has_kernel_version(self) -> bool:
-        """Return whether the job is for one version of a user's installed kernel."""
         raise NotImplementedError
 
     def _grant(self, now: int, record: WorkerRecord, want: int) -> Iterable[LeaseId]:

@@ -106,18 +106,7 @@ class WaitWatch(Subcore):
             if now - self._held_at < NO_PROGRESS_NS:
                 return ""
             return self._explain_missing_task()
-        if why := self._explain_ignored(eligible):
-            return why
         return f"all peers are paused, busy or too far away: waiting for one. {REMEDY}"
-
-    def _explain_ignored(self, eligible: list[NodeId]) -> str:
-        """Name the peers that may have seen the job end, and cannot take it up again; empty if there are none."""
-        supervisor = self._supervisor
-        nodes = sorted(node for node in eligible if not supervisor.links.follows_reopening(node))
-        if supervisor.epoch <= 1 or not nodes:
-            return ""
-        names = ", ".join(nodes[:BANNED_NAMED_MAX])
-        return f"{names} may ignore a search that was retried: restart or upgrade zlb there"
 
     def _explain_missing_task(self) -> str:
         advice = [ONLY_REQUESTS]

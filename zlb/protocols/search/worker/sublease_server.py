@@ -558,9 +558,6 @@ class SubleaseServer(LeaseServer):
     def _is_ranked(self) -> bool:
         return self.job.spec is not None and bool(self.job.spec.ranking)
 
-    def _has_kernel_version(self) -> bool:
-        return self.job.spec is not None and bool(self.job.spec.kernel_version)
-
     def _note_failure(self, sublease: Sublease, why: str) -> None:
         """Leave the lease to others, who will show whose fault it was. It fails once several have failed on it."""
         lease = sublease.lease
