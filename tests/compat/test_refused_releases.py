@@ -8,8 +8,8 @@ from tests.compat.releases import CURRENT, TOO_OLD, ZLB, open_releases
 
 pytestmark = pytest.mark.slow
 REFUSAL = (
-    r"upgrade zlb on (?:the connecting node )?([\w.-]+): it runs 0\.14\.0, "
-    r"(?:but .* needs 0\.15\.0 or later|which is too old for)"
+    r"upgrade zlb on (?:the connecting node )?([\w.-]+): it runs 0\.14\.0"
+    r"(?:, but .* needs 0\.15\.0 or later| with protocol 2, but .* needs protocol 3)"
 )
 """The second wording is that of an old listener."""
 SEARCH = "submit", "--range", "0:1000000", "--difficulty", "8"
