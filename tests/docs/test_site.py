@@ -1,5 +1,6 @@
 """The pages that `bin/docs` hands to Sphinx. `bin/check` builds the site itself."""
 
+import re
 import sys
 from pathlib import Path
 
@@ -49,8 +50,16 @@ def test_every_command_has_a_page_with_its_subcommands() -> None:
     pages = dict(describe_commands())
     assert list(pages) == [name for section in SECTIONS.values() for name in section]
     assert "\n## zlb grid join\n" in pages["grid"]
-    assert "* `-h, --help`: " in pages["run"]
+    assert "--keep-order`: " in pages["run"]
     assert "\b" not in "".join(pages.values())
+
+
+def test_a_repeated_option_is_described_once_and_linked_elsewhere() -> None:
+    pages = dict(describe_commands())
+    assert [name for name, page in pages.items() if "* `--idle-only`: " in page] == ["peer"]
+    assert re.search(r"\(peer\.md#zlb-peer\): .*`--idle-only`", pages["service"])
+    assert re.search(r"#shared-options\): .*`--state-dir`", pages["status"])
+    assert "* `--state-dir DIR`: " in make_pages()[REFERENCE / "commands.md"]
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="not applicable: the pages show the defaults of Linux")
