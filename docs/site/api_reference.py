@@ -27,7 +27,7 @@ ARGUMENT = re.compile(r"^    (\*{0,2}\w+(?:, \w+)*): ", re.MULTILINE)
 CODE_SPAN = re.compile(r"(`[^`]+`)")
 MADE_BY_ZLB = (zlb.Future, zlb.Job, zlb.Shared, zlb.ZlbError, Feed, KernelError)
 """Classes whose constructors are not public."""
-NOTE = "This page is generated from the docstrings. The [list of names](../python-api.md) leads to the other pages."
+NOTE = "Generated from docstrings. See [all names](../python-api.md)."
 
 
 def make_pages() -> dict[Path, str]:

@@ -17,6 +17,8 @@ PAGE_LINK = re.compile(r"\[([^\]]+)\]\(/([^)#]+\.md)\)")
 CODE = re.compile(r"(^```.*?^```|`[^`]+`)", re.MULTILINE | re.DOTALL)
 GENERATED = {"reference/commands/": "reference/commands.md", "reference/api/": "reference/python-api.md"}
 """The directories of generated pages, each with the page that lists them."""
+INDEXES = "index.md", "internals/index.md"
+"""Those of the users' manual and of the developers' book."""
 IMAGE_SUFFIXES = {".png", ".svg", ".jpg", ".gif"}
 LANGUAGES = {".py": "python", ".sh": "sh", ".yaml": "yaml", ".toml": "toml", ".service": "ini"}
 
@@ -38,9 +40,11 @@ class SiteSource:
                 self.pages[self._site_path(page)] = self._rewrite_links(text, page.parent)
 
     def add_navigation(self) -> None:
-        """Make a group in the sidebar of each section of the index. Pages that the index omits come last."""
+        """Make a group in the sidebar of each section of the indexes. Pages that they omit come last."""
         unlisted = {page for page in self.pages if not page.startswith(tuple(GENERATED))} - {"index.md"}
-        for section in self.pages["index.md"].split("\n## ")[1:]:
+        indexes = [self.pages[name] for name in INDEXES if name in self.pages]
+        sections = [section for index in indexes for section in index.split("\n## ")[1:]]
+        for section in sections:
             entries = []
             for label, page in PAGE_LINK.findall(section):
                 if page in unlisted:

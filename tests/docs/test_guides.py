@@ -39,6 +39,7 @@ ROOT = Path(__file__).resolve().parents[2]
 RULE_NAMES = "calls", "checkpoints", "file-server", "inputs", "outputs", "run"
 RULES = [ROOT / f"docs/reference/{name}.md" for name in RULE_NAMES]
 README = ROOT / "README.md"
+TRACKERS = ROOT / "docs/guides/trackers.md"
 FIRST_GUIDES = [ROOT / f"docs/guides/{name}.md" for name in ("tutorial", "search", "trackers", "mining")]
 OTHER_PAGES = [*sorted(set(ROOT.glob("docs/guides/**/*.md")) - set(FIRST_GUIDES)), *RULES]
 SYSTEM_ROW = re.compile(r"^\| \*\*(\w+)\*\* \|.*\| `(.*)` \|.*$", re.MULTILINE)
@@ -203,31 +204,32 @@ def find_step(steps: list[Step], text: str) -> int:
     return position
 
 
-def read_readme_with_failover_checks(jobs: int) -> list[Step]:
+def read_failover_with_checks(jobs: int) -> list[Step]:
     """Check that the leader dies with the search open, and that the others finish it. They then hold `jobs`.
 
     A long election timeout keeps load from deposing the leader. The second election may then outlast a command's
     patience, so the test awaits it.
     """
-    steps = read_readme()
+    blocks = [
+        code for _, _, code in BLOCK.findall(TRACKERS.read_text()) if "C=a=" in code or "kill -9" in code
+    ]
+    steps = parse_shell("".join(blocks), "")
     await_leader = Step("until zlb jobs; do sleep 0.1; done", [])
     before = Step("zlb tracker status", ["leader   c, …", f"jobs     {jobs}, 1 open"])
     killed = Step("wait $! || echo $?; servers=${servers% *}", ["137"])
     after = Step("zlb tracker status", ["c … voter … down …", f"jobs     {jobs}, 0 open"])
 
-    steps.insert(find_step(steps, "C=a="), Step("export ZLB_ELECTION_TIMEOUT=5s", []))
+    steps[find_step(steps, "zlb jobs")] = await_leader
     loss = find_step(steps, "kill -9")
     transfer, kill = steps[loss].command.split(" && ")
     steps[loss : loss + 1] = [Step(transfer, []), before, Step(kill, []), killed, await_leader]
-    result = find_step(steps, "zlb wait")
-    steps[result].expected.append("828028\t…")
-    steps[result + 1 : result + 1] = [after, Step("unset ZLB_ELECTION_TIMEOUT", [])]
-    return steps
+    steps[find_step(steps, "zlb wait")].expected.append("828028\t…")
+    stop = Step(f"kill $servers; {AWAIT_SERVERS}", [])
+    return [Step("export ZLB_ELECTION_TIMEOUT=5s", []), *steps, after, stop]
 
 
 def read_readme_without_examples() -> list[Step]:
-    steps = read_readme_with_failover_checks(jobs=1)
-    return [step for step in steps if not SELF_CONTAINED.search(step.command)]
+    return [step for step in read_readme() if not SELF_CONTAINED.search(step.command)]
 
 
 def test_only_cloning_checking_and_other_machines_are_skipped_in_the_readme() -> None:
@@ -250,9 +252,9 @@ def test_the_readme_works_as_pasted(tmp_path: Path) -> None:
 @pytest.mark.nightly
 @pytest.mark.timeout(README_TIMEOUT_S + 60)
 def test_the_readme_works_twice_in_one_home(tmp_path: Path) -> None:
-    """The trackers of the second pass reopen the logs of the first."""
+    """The tracker of the second pass reopens the log of the first."""
     first = read_readme_without_examples()
-    again = read_readme_with_failover_checks(jobs=2)
+    again = read_readme()
     new_prompt = Step("disown -a", [])  # restarts the job numbers, as an interactive shell does by itself
     (tmp_path / ".venv").symlink_to(sys.prefix)
     run_steps([*first, new_prompt, *again], tmp_path, README_TIMEOUT_S, is_pasted=True)
@@ -263,8 +265,15 @@ def test_the_readme_works_twice_in_one_home(tmp_path: Path) -> None:
 def test_the_quick_steps_of_the_readme(tmp_path: Path) -> None:
     """For `bin/check fast`, which has no time for the whole page."""
     steps = read_readme()
-    del steps[find_step(steps, "C=a=") : find_step(steps, "jobs -p")]
     run_steps([step for step in steps if re.search(r"bin/zlb-|import zlb", step.command)], tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("passes", [1, pytest.param(2, marks=pytest.mark.nightly)])
+def test_a_search_survives_the_leader_as_the_guide_says(tmp_path: Path, passes: int) -> None:
+    """The trackers of a second pass reopen the logs of the first."""
+    steps = [step for jobs in range(1, passes + 1) for step in read_failover_with_checks(jobs)]
+    run_steps(steps, tmp_path)
 
 
 @pytest.mark.slow

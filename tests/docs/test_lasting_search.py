@@ -58,7 +58,7 @@ test -z "$(ls .config/systemd/user)"
 @needs_programs("jq", "ip", "setpriv")
 def test_a_search_survives_a_reboot_and_a_lost_disk(root: Path, tmp_path: Path) -> None:
     require_command(*ISOLATED, "true")
-    section = (root / "docs/guides/writing-kernels.md").read_text().partition("### Survive a reboot")[2]
+    section = (root / "docs/guides/long-searches.md").read_text().partition("### Survive a reboot")[2]
     install, back_up, restore = re.findall(r"```sh\n(.*?)\n```", section.partition("\n## ")[0], re.DOTALL)
     for folder in "bin", "run":
         (tmp_path / folder).mkdir()

@@ -1,4 +1,4 @@
-"""The examples of docs/guides/writing-kernels.md do what the page says."""
+"""The examples of docs/guides/kernel-packages.md do what the page says."""
 
 import os
 import re
@@ -20,7 +20,7 @@ from zlb.kernels import KernelError
 
 def block(root: Path, language: str, containing: str) -> str:
     """The one example in a language with this text in it."""
-    page = (root / "docs/guides/writing-kernels.md").read_text()
+    page = (root / "docs/guides/kernel-packages.md").read_text()
     (code,) = (
         code for code in re.findall(rf"```{language}\n(.*?)```", page, re.DOTALL) if containing in code
     )
@@ -30,7 +30,7 @@ def block(root: Path, language: str, containing: str) -> str:
 def example(root: Path, containing: str) -> dict[str, Any]:
     """The names after running the one Python example with this text in it."""
     names: dict[str, Any] = {}
-    exec(compile(block(root, "python", containing), "docs/guides/writing-kernels.md", "exec"), names)
+    exec(compile(block(root, "python", containing), "docs/guides/kernel-packages.md", "exec"), names)
     return names
 
 

@@ -21,8 +21,8 @@ class ProcessPoolExecutor(Grid):
     machine. `where` is an endpoint or a list of them. Other keywords are those of `Grid`, such as `project`, and of
     `Grid.options`, such as `outputs` and `timeout`.
 
-    Workers are new processes whatever `mp_context` is, and get the program's variables as they were at `submit`. An
-    exception in the `with` block cancels the remaining calls. The other differences are those of `zlb.Pool`.
+    Workers are new processes whatever `mp_context` is (docs/reference/calls.md). An exception in the `with` block
+    cancels the remaining calls. The other differences are those of `zlb.Pool`.
     """
 
     def __init__(

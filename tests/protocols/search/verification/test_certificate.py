@@ -122,8 +122,9 @@ def test_a_share_is_what_sha256sum_says() -> None:
 
 
 def test_the_manual_reckons_right(root: Path) -> None:
-    """docs/reference/certificate.md, "Verify without zlb"."""
-    manual = " ".join((root / "docs/reference/certificate.md").read_text().split())  # however its lines break
+    """The figures of the reference, and "Verify without zlb"."""
+    pages = root / "docs/reference/certificate.md", root / "docs/internals/certificate-format.md"
+    manual = " ".join(word for page in pages for word in page.read_text().split())  # however its lines break
     packed = values.pack({"difficulty": 20})
     word = sha256(b"zlb share word\0" + b"j-7Q2MXK" + b"\0" + packed)
     assert f"echo {packed.hex()} | xxd" in manual and f"{word.hexdigest()} - " in manual

@@ -1,8 +1,8 @@
 """Writes and reads coverage certificates: who searched which integers of a finished job when, with shares as evidence.
 
-A text of JSON objects, one a line (docs/reference/certificate.md): a header, a line per row, a line per hit, and the
-signature over the exact bytes of all lines before it. There is one way to write a certificate: `decode` takes nothing
-that `encode` would have written differently, so that no two readers of a file can understand two different things.
+A text of JSON objects, one a line (docs/internals/certificate-format.md): a header, a line per row, a line per hit,
+and the signature over the exact bytes of all lines before it. There is one way to write a certificate: `decode` takes
+nothing that `encode` would have written differently, so that no two readers can understand a file differently.
 
 Nothing here knows about keys: the encoder is given a function that signs, and the caller checks signatures.
 
