@@ -215,7 +215,7 @@ def test_the_owner_of_an_open_grid_is_told_what_stays_possible(tmp_path, monkeyp
 # -- processes of earlier releases
 
 
-@pytest.mark.parametrize("software", [CURRENT, Software("0.15.0", 2, 3)])
+@pytest.mark.parametrize("software", [CURRENT, Software("0.14.0", 2, 2)])
 def test_a_withdrawal_names_a_peer_to_restart(offline, monkeypatch, caplog, software):
     answer = Welcome("p-1", 1, "", "", "", (), software=software)
     monkeypatch.setattr(grid_owner, "call_peers", lambda *_: {"peer": answer})
