@@ -98,8 +98,9 @@ class BrokenSearch:
 
     @cached_property
     def expected(self) -> Expected:
-        spans, hits, failing = self._attached.expected
-        if failing:  # it raises at every integer
+        attached = self._attached.expected
+        spans, hits = attached.spans, attached.hits
+        if attached.failing:  # it raises at every integer
             spans, hits = [], {}
         slow_hits = {n: f"{1:016x}" for n in range(*self._slow_span) if n % 97 == 2}
         return Expected(sorted([*spans, self._slow_span]), hits | slow_hits, set())
