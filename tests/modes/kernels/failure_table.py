@@ -23,10 +23,10 @@ NO_TRACKER = "no tracker answers"
 FATES = "killed", "killed repeatedly", "hung", "disk full", "disk lost", "revoked", "older"
 TABLE = {
     "laptop":             (ITSELF, ITSELF,    ITSELF,     ITSELF,     ITSELF,   "revoked", ITSELF),
-    "keeper's peer":      (ITSELF, ITSELF,    SILENT,     ITSELF,     SILENT,   SILENT,    "confirm"),
-    "runner":             (ITSELF, "crashed", "runner",   ITSELF,     SILENT,   SILENT,    "confirm"),
-    "keeper's worker":    (ITSELF, ITSELF,    "confirm",  ITSELF,     ITSELF,   SILENT,    "confirm"),
-    "tracker":            (ITSELF, ITSELF,    NO_TRACKER, NO_TRACKER, "backup", "backup",  NO_TRACKER),
+    "keeper's peer":      (ITSELF, ITSELF,    SILENT,     ITSELF,     SILENT,   SILENT,    ITSELF),
+    "runner":             (ITSELF, "crashed", "runner",   ITSELF,     SILENT,   SILENT,    ITSELF),
+    "keeper's worker":    (ITSELF, ITSELF,    "confirm",  ITSELF,     ITSELF,   SILENT,    ITSELF),
+    "tracker":            (ITSELF, ITSELF,    NO_TRACKER, NO_TRACKER, "backup", "backup",  ITSELF),
     "volunteer's peer":   (ITSELF, ITSELF,    ITSELF,     ITSELF,     ITSELF,   ITSELF,    ITSELF),
     "volunteer's worker": (ITSELF, ITSELF,    ITSELF,     ITSELF,     ITSELF,   ITSELF,    ITSELF),
 }  # fmt: skip
@@ -98,8 +98,9 @@ class BrokenSearch:
 
     @cached_property
     def expected(self) -> Expected:
-        spans, hits, failing = self._attached.expected
-        if failing:  # it raises at every integer
+        attached = self._attached.expected
+        spans, hits = attached.spans, attached.hits
+        if attached.failing:  # it raises at every integer
             spans, hits = [], {}
         slow_hits = {n: f"{1:016x}" for n in range(*self._slow_span) if n % 97 == 2}
         return Expected(sorted([*spans, self._slow_span]), hits | slow_hits, set())
