@@ -59,11 +59,18 @@ class GridMachines:
         self._key = own_key(folder / "authority")
 
     def add(
-        self, name: str, role: GridRole = GridRole.SUBMITTER, peers: tuple[str, ...] = (), **link: Any
+        self,
+        name: str,
+        role: GridRole = GridRole.SUBMITTER,
+        peers: tuple[str, ...] = (),
+        is_own: bool = False,
+        **link: Any,
     ) -> Machine:
         """Add a member that knows `peers`. `link` goes to `Internet.add_host`."""
         state_dir = self._folder / name
-        member = Membership(name, role, own_curve_key(state_dir).public, own_key(state_dir).public, EXPIRES_S)
+        member = Membership(
+            name, role, own_curve_key(state_dir).public, own_key(state_dir).public, EXPIRES_S, is_own
+        )
         record = GridRecord(
             self._key.public, name, certificate=sign_payload(member, self._key.sign), peers=peers
         )

@@ -13,9 +13,9 @@ from zlb.protocols.membership.admission import GridRole
 
 
 class Lab:
-    """The peers run the laptop's functions, but not each other's. The hub only relays."""
+    """The peers run the laptop's functions, but not each other's. The hub only relays. The grid's owner has `own`."""
 
-    def __init__(self, internet, root, spawn):
+    def __init__(self, internet, root, spawn, own=()):
         self.internet, self.root, self._spawn = internet, root, spawn
         self.home = root / "home"
         self.home.mkdir()
@@ -24,7 +24,8 @@ class Lab:
         known = self._known = (hub.endpoint(7401),)
         self.machines = {"hub": hub, "owner": machines.add("owner", GridRole.OWNER, known)}
         self.machines |= {
-            name: machines.add(name, peers=known, nat=True) for name in ("laptop", "keeper", "worker")
+            name: machines.add(name, peers=known, is_own=name in own, nat=True)
+            for name in ("laptop", "keeper", "worker")
         }
         self.machines["liar"] = machines.add("liar", GridRole.WORKER, known)
         self.peers = {}

@@ -59,6 +59,8 @@ REQUIREMENTS_FILE_BYTES_MAX = 1 << 20
 """Generated files are mostly comments."""
 REQUIREMENTS_BYTES_MAX = 32 * 1024
 """They travel in one message. This is over a thousand pinned packages."""
+VARIABLES_BYTES_MAX = 512 * 1024
+"""A submitter's environment travels in one message. With a cluster's modules and shell functions it has about 50 KB."""
 ENVIRONMENTS_MAX = 32
 """Cached virtual environments of one user. Those in use are never evicted."""
 ENVIRONMENTS_BYTES_MAX = 10 << 30

@@ -12,7 +12,7 @@ from zlb.core.limits import RETRY_WINDOW_NS
 from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.jobs.control import ENVIRONMENT
 from zlb.jobs.folder import JobFolder, list_folders
-from zlb.jobs.stored.file_names import INPUT_FILE, PLANS
+from zlb.jobs.stored.file_names import INPUT_FILE, PLANS, VARIABLES
 from zlb.protocols.jobs.life import expire_inputs
 
 log = logging.getLogger("zlb")
@@ -55,7 +55,7 @@ def _release_inputs(folder: JobFolder) -> None:
     folder.change_control(lambda control: expire_inputs(folder.read_summary(), control))
     if not folder.read_control().is_expired:
         return
-    names = [name for name in os.listdir(folder.path) if INPUT_FILE.fullmatch(name) or name == ENVIRONMENT]
+    names = [ENVIRONMENT, VARIABLES, *filter(INPUT_FILE.fullmatch, os.listdir(folder.path))]
     for name in sorted(names, key=lambda name: name == PLANS[2]):  # the plan shows that some are left
         with suppress(FileNotFoundError):
             os.unlink(folder.path / name)

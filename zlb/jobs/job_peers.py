@@ -40,6 +40,7 @@ class JobPeers:
         self.me = bus.me
         self.machine = find_machine(bus.me)
         self._keys = bus.keys
+        self._guard = bus.guard
         self._node = JobAsker(bus.me, time.time_ns(), endpoints, random.Random())
         self._replies: dict[int, Future[JobReply]] = {}
         self._reactor = Reactor(self._node, bus, self._on_event)
@@ -127,6 +128,10 @@ class JobPeers:
         neighbours = self._node.neighbours
         routes = self._in_thread(lambda: {node: neighbours.route_of(node) for node in neighbours.linked})
         return {node: route for node, route in routes.items() if not is_relayed(route)}
+
+    def select_own(self, nodes: Iterable[NodeId]) -> list[NodeId]:
+        """Return the peers that belong to the same owner as this machine."""
+        return self._in_thread(lambda: list(filter(self._guard.has_our_owner, nodes)))
 
     def is_owners_key(self, key: bytes) -> bool:
         """Return whether a linked peer's certificate gives that signing key to one of the owner's machines."""

@@ -1,5 +1,6 @@
 """The items of `call_messages.py` that local runs use too: how workers are set up, and how a batch can end."""
 
+from collections.abc import Mapping
 from enum import IntEnum
 from typing import Annotated
 
@@ -87,6 +88,11 @@ class RunSetup(CallItem, frozen=True, tag=1):
     """It grows when the program changes something that calls may use. See `worker/left_state.py`."""
     hash_seed: Annotated[str, Meta(pattern=r"^[0-9]{0,10}\Z")] = ""
     """The program's `PYTHONHASHSEED`. Without one, all workers still start with the same."""
+    variables: Annotated[bytes, Meta(max_length=limits.VARIABLES_BYTES_MAX)] = b""
+    """The environment with which workers start, on top of their machine's. See `encode_variables`.
+
+    It may hold secrets. So only `PeerSession` fills it, for one of the owner's machines, and it is never stored.
+    """
 
     @property
     def has_software(self) -> bool:
@@ -101,6 +107,26 @@ class RunSetup(CallItem, frozen=True, tag=1):
     @property
     def blobs(self) -> BlobIds:
         return *((self.settings,) if self.settings else ()), *self.modules, *self.initializer, *self.files
+
+
+def encode_variables(variables: Mapping[str, str]) -> bytes:
+    """Return `RunSetup.variables`: each `NAME=value`, and a zero byte. Raise `ValueError` if they are too large."""
+    entries = [
+        f"{name}={value}\0".encode(errors="surrogateescape") for name, value in sorted(variables.items())
+    ]
+    encoded = b"".join(entries)
+    if len(encoded) > limits.VARIABLES_BYTES_MAX:
+        largest = max(variables, key=lambda name: len(variables[name]))
+        raise ValueError(
+            f"your environment has more than {limits.VARIABLES_BYTES_MAX >> 10} KiB, "
+            f"and cannot be sent to peers: unset large variables, such as {largest}"
+        )
+    return encoded
+
+
+def decode_variables(encoded: bytes) -> dict[str, str]:
+    entries = (entry.partition("=") for entry in encoded.decode(errors="surrogateescape").split("\0"))
+    return {name: value for name, _, value in entries if name}
 
 
 class DeclineReason(IntEnum):

@@ -131,7 +131,8 @@ def test_a_copy_avoids_all_peers_of_a_machine(cost_ns):
 def test_a_volunteer_gets_large_blobs_directly():
     program = Program("ann!", "eve")
     for number, session in enumerate(program.scheduler.sessions.values(), 1):
-        session.send(0, CallAttempt(wire.CallBatch(number, 0, (9,), (), b""), [Data(9, 70_000)], SETUP, ()))
+        attempt = CallAttempt(wire.CallBatch(number, 0, (9,), (), b""), [Data(9, 70_000)], SETUP, ())
+        session.send(0, attempt, gets_variables=lambda node: False)
     program.step()
     assert [wire.BlobOffered in map(type, items) for items in program.received.values()] == [True, False]
 

@@ -1,6 +1,7 @@
 """The environment variables that belong to the machine on which work runs, and not to whoever has submitted it."""
 
 import os
+import re
 
 from zlb.drivers.system.gpus import GPU_VARIABLES, ORDER_VARIABLE
 
@@ -40,6 +41,17 @@ _IDENTITY = frozenset(
     )
 )
 """The host, the account and its login session."""
+MACHINE_VARIABLE = re.compile(
+    r"HOME|USER|LOGNAME|HOST(NAME)?|SHELL|SHLVL|(OLD)?PWD|PATH|LD_LIBRARY_PATH|TMP(DIR)?|TEMP|TERM|DISPLAY"
+    r"|VIRTUAL_ENV|CONDA_PREFIX|CUDA_VISIBLE_DEVICES|(XDG|SSH|SLURM|ZLB)_\w+"
+)
+"""Variables that are expected to differ between machines."""
+_INSTALLATION = re.compile(
+    r"(LD|DYLD|_?CONDA)_\w+|PYTHON(HOME|PATH|USERBASE|PYCACHEPREFIX)|_|__PYVENV_LAUNCHER__|COMSPEC|PATHEXT|WINDIR"
+    r"|SYSTEM(ROOT|DRIVE)|USER(NAME|PROFILE)|HOME(DRIVE|PATH)|(LOCAL)?APPDATA|COMPUTERNAME|PROCESSOR_\w+"
+    r"|NUMBER_OF_PROCESSORS"
+)
+"""Where a machine's libraries and Python are, and what Windows says about itself."""
 
 
 def is_allocated(name: str) -> bool:
@@ -50,6 +62,11 @@ def is_allocated(name: str) -> bool:
 def belongs_to_host(name: str) -> bool:
     """Return whether a variable's value on one host would be wrong on another."""
     return name in _IDENTITY or is_allocated(name) or name.startswith(("SSH_", "XDG_SESSION_", "ZLB_"))
+
+
+def describes_machine(name: str) -> bool:
+    """Return whether a variable stays here when the user's other machines get the environment."""
+    return belongs_to_host(name) or bool(MACHINE_VARIABLE.fullmatch(name) or _INSTALLATION.fullmatch(name))
 
 
 def is_at_home() -> bool:

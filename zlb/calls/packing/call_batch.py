@@ -30,6 +30,8 @@ class Program(NamedTuple):
     blobs: dict[int, Blob]
     releases: int = 0
     """In the submitter: `ModuleWatcher.releases` when its settings were made."""
+    variables: bytes = b""
+    """In the submitter: what its owner's machines get as `RunSetup.variables`."""
 
 
 class Returned(NamedTuple):

@@ -36,7 +36,7 @@ from zlb.drivers.system.workers import READ_BYTES, REPLIES, STDERR, STDOUT
 from zlb.drivers.system.workers.parent import WorkerProcess
 from zlb.store.blobs import Blob
 from zlb.store.buffers import SEPARATE_BYTES, remove_container
-from zlb.wire.call_batches import FILES_CLEANED, DeclineReason, Died, RunSetup
+from zlb.wire.call_batches import FILES_CLEANED, DeclineReason, Died, RunSetup, decode_variables
 from zlb.workspace.directory.leftovers import remove_leftovers
 from zlb.workspace.inputs.file_blobs import FileBlob
 
@@ -174,6 +174,10 @@ class WorkerHandle(WorkerProcess):
         early: EarlyWorker | None = None,
         inherited: Mapping[str, str] | None = None,
     ) -> None:
+        # The submitter's own peer has them already, and a sandbox's launcher runs with our user's rights.
+        takes_variables = not (submitter or self.is_confined)
+        if takes_variables and setup.variables:
+            inherited = os.environ | decode_variables(setup.variables)
         launch = plan_launch(scratch, slots, setup.depth, variables, cores, python, submitter, inherited)
         started = early.take(launch) if early else None
         if started is None:
@@ -181,6 +185,7 @@ class WorkerHandle(WorkerProcess):
             self.unsent += launch.pack_greeting()
         else:
             self.__dict__ = started.__dict__  # not a copy, because on Windows its threads go on using it
+        self._variables = setup.variables if takes_variables else None
         self.generation = setup.generation
         """Of the program whose modules it imports. It serves no other."""
         self.revision = setup.revision
@@ -248,12 +253,12 @@ class WorkerHandle(WorkerProcess):
         return self._call_processes.helpers
 
     def suits(self, batch: Batch) -> bool:
-        """Libraries read their thread counts only once, so a worker serves one value of `cores`."""
+        """Libraries read their variables only once, so a worker serves one environment and one value of `cores`."""
         is_same = batch.cores == self._cores and batch.gpus == self.gpus and batch.devices == self.devices
         setup = batch.program.setup
         if self.is_pinned and setup.revision != self.revision:
             return False
-        return is_same and setup.generation == self.generation
+        return is_same and setup.generation == self.generation and self._variables in (None, setup.variables)
 
     def is_outdated_by(self, other: WorkerHandle) -> bool:
         return other.generation > self.generation or (self.is_pinned and other.revision > self.revision)

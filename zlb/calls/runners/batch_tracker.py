@@ -145,6 +145,7 @@ class BatchTracker(ConnectionWork):
             batch.history,
             batch.name,
             reused,
+            batch.program.variables,
         )
 
     def _make_options(self, batch: Batch) -> AttemptOptions:

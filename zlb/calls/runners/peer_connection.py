@@ -143,6 +143,7 @@ class PeerConnection(SchedulerDriver):
         self._context = zmq.Context()
         bus = self._open_bus(name)
         self.me = bus.me
+        self._guard = bus.guard
         self.count_uploaded = bus.count_uploaded
         self._upload: UploadProgress | None = None
         self.grid_name = _name_in_grid(bus)
@@ -294,6 +295,9 @@ class PeerConnection(SchedulerDriver):
 
     def link_results(self, node: NodeId, results: BlobNearby) -> bool:
         return self._work.link_results(node, results)
+
+    def gets_variables(self, node: NodeId) -> bool:
+        return not self._options.only_machine and self._guard.has_our_owner(node)
 
     def read_progress(self) -> ProgramProgress | None:
         if self._options.read_progress:

@@ -6,7 +6,8 @@ from collections.abc import Iterator, Sequence, Set
 from enum import Enum, auto
 from typing import NamedTuple
 
-from zlb.commands.line.references import INTERPRETER, MACHINE_VARIABLE
+from zlb.calls.exchange.host_variables import MACHINE_VARIABLE
+from zlb.commands.line.references import INTERPRETER
 from zlb.commands.line.shell_syntax import ShellToken
 from zlb.commands.line.simple_commands import WRITING, SimpleCommand, list_optional_programs, split_commands
 from zlb.workspace.scripts import SCRIPT_NAME, is_script

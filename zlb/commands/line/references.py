@@ -12,17 +12,13 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
+from zlb.calls.exchange.host_variables import MACHINE_VARIABLE
 from zlb.commands.line.placeholders import Item
 from zlb.commands.line.shell_syntax import list_tokens
 from zlb.commands.line.template import CommandTemplate
 from zlb.commands.variables import name_function, resolve_search_path
 from zlb.workspace.scripts import SCRIPT_BYTES_READ, SCRIPT_NAME
 
-MACHINE_VARIABLE = re.compile(
-    r"HOME|USER|LOGNAME|HOST(NAME)?|SHELL|SHLVL|(OLD)?PWD|PATH|LD_LIBRARY_PATH|TMP(DIR)?|TEMP|TERM|DISPLAY"
-    r"|VIRTUAL_ENV|CONDA_PREFIX|CUDA_VISIBLE_DEVICES|(XDG|SSH|SLURM|ZLB)_\w+"
-)
-"""Variables that are expected to differ between machines."""
 DIRECTORY_PROGRAMS = frozenset(
     ("ack", "ag", "du", "fd", "find", "git", "ls", "make", "pwd", "realpath", "rg", "rgrep", "tree")
 )

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from zlb.calls.exchange.host_variables import MACHINE_VARIABLE
 from zlb.calls.exchange.regional_settings import REGIONAL_VARIABLES, list_withheld, read_language
 from zlb.calls.packing.resources import WORKER_VARIABLES
 from zlb.commands.command_call import CommandCall, CommandCode
@@ -26,7 +27,6 @@ from zlb.commands.line.placeholders import (
     refuse_values,
 )
 from zlb.commands.line.references import (
-    MACHINE_VARIABLE,
     fill_word,
     join_read_words,
     list_inputs,

@@ -11,10 +11,11 @@ from itertools import filterfalse, islice
 from typing import Any
 
 from zlb.calls.exchange.command_errors import FIRST_ROUND
+from zlb.calls.exchange.host_variables import MACHINE_VARIABLE
 from zlb.commands.command_call import CommandCall
 from zlb.commands.line.path_words import UNKNOWN, PathWord, WordRole, list_path_words, split_at_unknown
 from zlb.commands.line.placeholders import Item
-from zlb.commands.line.references import INSTALLED, MACHINE_VARIABLE, fill_word, list_variables, mark_values
+from zlb.commands.line.references import INSTALLED, fill_word, list_variables, mark_values
 from zlb.commands.line.simple_commands import list_certain_programs, list_optional_programs
 from zlb.commands.line.template import CommandTemplate
 from zlb.commands.path_evidence import ListedEntry, digest_entries, list_entries

@@ -16,6 +16,8 @@ BLOB_PREFIX = "blob-"
 RESULT_PREFIX = "result-"
 """For pages of deliveries, large results and output files, until they are collected."""
 JOURNAL = "journal.db"
+VARIABLES = "variables"
+"""`RunSetup.variables`. Only the submitter and the owner's machines have it, so a standby does not copy it."""
 SPARE = "spare"
 """Only on the submitter: see `submitter/spare_copy.py`."""
 

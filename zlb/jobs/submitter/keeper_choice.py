@@ -50,6 +50,8 @@ class KeeperChoice(NamedTuple):
     """Whether some peer runs another minor version of Python than this process."""
     holders: tuple[Partner, ...] = ()
     """With a standby: the keeper, and the standby."""
+    own_machines: frozenset[str] = frozenset()
+    """The other machines that may store the user's environment with a job."""
 
     def describe(self) -> str:
         if self.holders:
@@ -136,6 +138,8 @@ def choose_keeper(
     with JobPeers(target.endpoints, target.state_dir) as peers:
         offers = _Offers(peers, target.state_dir, is_search)
         may_lack_python = peers.list_pythons() not in (set(), {CURRENT.python})
+        own_peers = set(peers.select_own(offers.others))
+        own_peers.difference_update(peers.list_lacking(Capability.JOB_VARIABLES, offers.others))
     warn_of_down_hosts(target.state_dir, offers.all)
     has_peers = target.is_named or bool(offers.all)
     answered = frozenset(map(find_machine, offers.all))
@@ -158,7 +162,10 @@ def choose_keeper(
         standby = _choose_standby(offers, chosen, peers.machine)
         local = local._replace(holders=(offers.describe(chosen), offers.describe(standby)))
     _warn_of_cut_off(offers, chosen, peers.machine)
-    return local._replace(host=offers.name(chosen), node=chosen, offer=offers.all[chosen])
+    own_machines = frozenset(map(find_machine, own_peers))
+    return local._replace(
+        host=offers.name(chosen), node=chosen, offer=offers.all[chosen], own_machines=own_machines
+    )
 
 
 def is_standby_wanted(given: bool | None) -> bool:

@@ -149,6 +149,8 @@ class CallAttempt(Struct, eq=False):
     """Of its function."""
     reused: Collection[BlobData] = ()
     """Those of `blobs` that are earlier results, which a peer may still have."""
+    variables: bytes = b""
+    """What `setup.variables` is for a peer that is one of the owner's machines. It changes only with `setup`."""
 
     # -- its state
 

@@ -75,6 +75,10 @@ class SchedulerDriver:
         """Take the files of results that a peer of this machine hands over. Return False to have them sent."""
         return False
 
+    def gets_variables(self, node: NodeId) -> bool:
+        """Return whether a peer may learn the program's whole environment."""
+        return False
+
     def read_progress(self) -> ProgramProgress | None:
         """Return what peers show of this program. It is the same object until there is news."""
         return None

@@ -5,7 +5,7 @@ assumes that batches start in that order. The peer's `RunStatus` has a `reason` 
 because another program has taken the slots.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Literal
 
 from msgspec.structs import replace
@@ -279,8 +279,8 @@ class PeerSession:
             return 0
         return max(limits.PREFETCHED_CALL_NS_MAX, PREFETCHED_RTTS_MAX * self.rtt_ns)
 
-    def send(self, now: int, attempt: CallAttempt) -> None:
-        """Send a batch, after the set-up and the blobs that the peer lacks."""
+    def send(self, now: int, attempt: CallAttempt, gets_variables: Callable[[NodeId], bool]) -> None:
+        """Send a batch, after the set-up and the blobs that the peer lacks. See `SchedulerDriver.gets_variables`."""
         batch = attempt.batch
         if attempt.has_alternatives:
             batch = bind_batch(attempt, self)
@@ -289,6 +289,8 @@ class PeerSession:
             self._setup = setup
             self.blobs.send_sizes(attempt.setup_blobs, setup.files)
             self.blobs.send(now, attempt.setup_blobs, set(setup.blobs))
+            if attempt.variables and gets_variables(self.node):
+                setup = replace(setup, variables=attempt.variables)
             self.channel.put(setup, len(repr(setup)))
         if batch.files:
             self.blobs.send_sizes(attempt.blobs, batch.files)

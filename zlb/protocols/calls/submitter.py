@@ -426,4 +426,4 @@ class CallScheduler(Core):
 
     def _send_attempt(self, now: int, session: PeerSession, attempt: CallAttempt) -> None:
         self.software_notices.origin = attempt.setup.package_origin
-        session.send(now, attempt)
+        session.send(now, attempt, self._driver.gets_variables)

@@ -107,11 +107,15 @@ class Admission:
 
     def is_owners_signer(self, signing: bytes, now_s: int) -> bool:
         """Return whether a certificate that we have seen gives that Ed25519 key to one of the owner's own machines."""
-        for key, (_, member) in self._members.items():
-            is_owners = member.is_own or member.role == GridRole.OWNER
-            if member.signing == signing and is_owners and self.find_role(key, now_s) > GridRole.GUEST:
-                return True
-        return False
+        keys = (key for key, (_, member) in self._members.items() if member.signing == signing)
+        return any(self.is_owners_machine(key, now_s) for key in keys)
+
+    def is_owners_machine(self, key: bytes, now_s: int) -> bool:
+        """Return whether the machine with that CURVE key has a valid certificate as one of the owner's own."""
+        member = self.find_member(key)
+        if member is None or self.find_role(key, now_s) <= GridRole.GUEST:
+            return False
+        return member.is_own or member.role == GridRole.OWNER
 
     def find_role(self, key: bytes, now_s: int) -> GridRole:
         """Return the role of the machine with that CURVE key."""

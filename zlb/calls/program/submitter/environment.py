@@ -1,6 +1,6 @@
-"""The program's environment variables. Only those of `Grid(env=...)` travel to peers, as others may hold secrets.
+"""The program's environment variables. They may hold secrets, so only the user's own machines get them all.
 
-The exceptions are `LANG` in a program with volunteers, whose results are compared, and `TZ` in any other.
+Other peers get those of `Grid(env=...)`, plus `LANG` in a program with volunteers, and `TZ` in any other.
 """
 
 import marshal
@@ -8,10 +8,11 @@ import os
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
-from zlb.calls.exchange.host_variables import SEED_VARIABLE, belongs_to_host
+from zlb.calls.exchange.host_variables import SEED_VARIABLE, belongs_to_host, describes_machine
 from zlb.calls.packing.resources import WORKER_VARIABLES
 from zlb.calls.program.common.process_settings import EnvironmentChanges
 from zlb.calls.program.common.reports import digest_name
+from zlb.wire.call_batches import encode_variables
 
 EnvArgument = Mapping[str, str | os.PathLike[str] | None] | Iterable[str] | str | None
 Values = dict[str, str | None]
@@ -48,6 +49,16 @@ class NamedVariables:
 
     def read(self) -> Values:
         return {name: os.environ.get(name) for name in self.names} | self._given
+
+    def pack_others(self) -> bytes:
+        """Return `RunSetup.variables`. The results of volunteers are compared, so then no machine gets any."""
+        if self.has_volunteers:
+            return b""
+        variables = os.environ.copy()
+        staying = {*self.names, *WORKER_VARIABLES, *filter(describes_machine, variables)}
+        if not self.has_user_objects:  # a command gets it only where that locale is installed
+            staying.add("LANG")
+        return encode_variables({name: value for name, value in variables.items() if name not in staying})
 
     @property
     def sets_zone(self) -> bool:

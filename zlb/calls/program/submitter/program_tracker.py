@@ -434,7 +434,7 @@ class ProgramTracker:
             if self._settings.read_state(variables):
                 self._revise(self._settings.take_change())
                 self._revise(self._modules.watcher.take_change())
-                self._program = self._complete(self._begin_program(), self._describe(is_remote))
+                self._program = self._complete(self._begin_program(is_remote), self._describe(is_remote))
             return self._program
 
     def _revise(self, changed: str) -> None:
@@ -500,7 +500,7 @@ class ProgramTracker:
                 self._code = None
                 self.reports.sources.clear()  # a checkpoint must record what the new workers import
 
-    def _begin_program(self) -> Program:
+    def _begin_program(self, is_remote: bool) -> Program:
         """Return the program without its settings and modules."""
         setup = replace(
             self.setup,
@@ -511,7 +511,7 @@ class ProgramTracker:
             files=tuple(blob.id for blob in self._file_blobs),
         )
         blobs_by_id = {blob.id: blob for blob in (*self._initializer, *self._file_blobs)}
-        return Program(setup, blobs_by_id)
+        return Program(setup, blobs_by_id, variables=self.env.pack_others() if is_remote else b"")
 
     def freeze_expectations(self) -> Expectations:
         with self._lock:
@@ -552,7 +552,7 @@ class ProgramTracker:
         modules = self._modules.archives.values()
         setup = replace(program.setup, settings=pickled.id, modules=tuple(blob.id for blob in modules))
         blobs = program.blobs | {blob.id: blob for blob in (pickled, *modules)}
-        return Program(setup, blobs, self._modules.watcher.releases)
+        return Program(setup, blobs, self._modules.watcher.releases, program.variables)
 
 
 def _list_staying(
