@@ -13,6 +13,7 @@ from pathlib import Path, PurePath
 from zlb.drivers.file_names import check_name, encode_name
 from zlb.workspace.file_patterns import PARENTS_MAX, ROOT, matches, split_anchor
 
+IGNORE_FILE = ".zlbignore"
 VERSION_CONTROL = frozenset((".git", ".hg", ".svn", ".bzr", ".jj", "_darcs"))
 """Entries of a project that are neither sent nor written."""
 ENVIRONMENT_MARKS = frozenset(("pyvenv.cfg", "conda-meta"))

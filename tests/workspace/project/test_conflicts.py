@@ -14,7 +14,6 @@ from tests.support.commands import zlb_run
 from tests.support.deliveries import deliver, run_item
 from tests.support.project_trees import write_files
 from zlb.workspace.project import project_files
-from zlb.workspace.project.ignored_names import is_ignored_by_name
 
 pytestmark = pytest.mark.slow
 ADD = "echo $2 >> $1; echo $2 > $2.out; echo said $2"
@@ -43,15 +42,13 @@ def test_a_scripts_appends_to_a_new_file_are_all_kept(options):
     assert sorted(glob.glob("*.out")) == ["a.out", "b.out", "c.out"]
 
 
-def test_a_detached_job_keeps_them_too_and_is_collected_again_after_the_remedy():
+def test_a_detached_job_keeps_them_too():
     write_files({"add.sh": ADD})
     with zlb.Grid(1, project=True, requirements=[]) as grid:
         job = grid.map(os.system, [f"sh add.sh rows {name}" for name in "ab"], detach=True)
         with pytest.raises(zlb.JobFailed):
             job.result()
         assert read_versions("rows") == ["a", "b"]
-        write_files({".zlbignore": "rows"})
-        assert grid.job(job.id).result() == [0, 0]
 
 
 def test_a_detached_job_delivers_no_file_of_a_call_that_repeats_random_numbers():
@@ -65,47 +62,13 @@ def test_a_detached_job_delivers_no_file_of_a_call_that_repeats_random_numbers()
     assert len(glob.glob("*.out")) == 1
 
 
-@pytest.mark.parametrize(
-    ("name", "ignored", "code"),
-    [
-        ("tool.log", "tool.log", 0),
-        ("data/tool.log", "/data/tool.log", 0),
-        ("tool.log", "*.log", 6),
-        ("data/rows", "data/", 6),
-        ("data/rows", "rows\n!data/rows", 6),
-        (".cache/index", "", 0),
-    ],
-)
-def test_any_version_will_do_of_a_cache_or_a_file_that_is_ignored_by_name(name, ignored, code):
-    write_files({"add.sh": ADD, ".zlbignore": ignored, ".cache/other": ""})
+@pytest.mark.parametrize(("name", "code"), [("tool.log", 6), (".cache/index", 0)])
+def test_any_version_will_do_of_a_cache_but_not_of_an_ignored_file(name, code):
+    write_files({"add.sh": ADD, ".zlbignore": "tool.log", ".cache/other": ""})
     write_files({"run.sh": f"sh add.sh {name} $1"})
     end = zlb_run("--project", "sh run.sh", ":::", "a", "b")
     assert end.code == code, end.err
-    assert (f"add the line {name} to .zlbignore" in end.err) == bool(code)
-
-
-@pytest.mark.parametrize(
-    ("files", "name", "is_disposable"),
-    [
-        ({".zlbignore": "tool.log\r\n".encode("utf-8-sig")}, "tool.log", True),
-        ({".zlbignore": "tool.log\r\n".encode("utf-16")}, "data/tool.log", True),
-        ({".zlbignore": "cafe\u0301.log".encode()}, "caf\xe9.log", True),
-        ({".zlbignore": b"tool.log\n*.log\n"}, "tool.log", True),
-        ({"data/.zlbignore": b"/tool.log \n"}, "data/tool.log", True),
-        ({".zlbignore": b"rows\n!data/rows\n"}, "data/rows", False),
-        ({".zlbignore": b"rows\n!data/rows\n"}, "rows", True),
-        ({".zlbignore": b"rows\n", "data/.zlbignore": b"!rows\n"}, "data/rows", False),
-        ({".zlbignore": b"rows\n!data/rows\n", "data/.zlbignore": b"*\n"}, "data/rows", False),
-        ({".zlbignore": b"!rows\nrows\n"}, "rows", True),
-        ({".zlbignore": b"#rows\n"}, "#rows", False),
-        ({".zlbignore": b"rows/\n"}, "rows", False),
-    ],
-)
-def test_a_name_in_an_ignore_file_counts_as_it_does_for_the_scan(files, name, is_disposable):
-    Path("data").mkdir(exist_ok=True)
-    for path, content in files.items():
-        Path(path).write_bytes(content)
-    assert is_ignored_by_name(os.getcwd(), name) == is_disposable
+    assert (f": if items append to it, write a first line to {name} before" in end.err) == bool(code)
 
 
 @pytest.mark.parametrize(

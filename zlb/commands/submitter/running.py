@@ -204,7 +204,7 @@ class CommandRows:
 
     def list_exempt(self) -> Iterator[str]:
         """Yield the files that concern one item, or zlb itself: its lists, redirections and ignore file."""
-        from zlb.workspace.project.ignored_names import IGNORE_FILE
+        from zlb.workspace.places import IGNORE_FILE
 
         assert self._plan.project is not None
         yield os.path.join(self._plan.project.root, IGNORE_FILE)

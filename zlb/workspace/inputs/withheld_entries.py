@@ -4,9 +4,8 @@ import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from zlb.workspace.places import ENVIRONMENT_MARKS, VERSION_CONTROL
+from zlb.workspace.places import ENVIRONMENT_MARKS, IGNORE_FILE, VERSION_CONTROL
 from zlb.workspace.project.ignore_files import IgnoreFile
-from zlb.workspace.project.ignored_names import IGNORE_FILE
 
 
 def list_withheld(top: str, entries: Iterable[tuple[str, bool]]) -> set[str]:

@@ -229,7 +229,10 @@ class FileDelivery:
         elif row.sent or draft.stat().st_size:  # else the call has only opened it, as for a log without news
             suffix = self._store_beside(arrival)
             text = f"another item has also changed {name}, so this item's version is {target.name}{suffix}"
-            self._note_conflict(f"{text}: {self._advise_on_conflict(row, name)}")
+            advice = "give each item its own file"
+            if _may_be_appended(row):
+                advice = f"if items append to it, {self._advise_on_appending(name)}. Otherwise {advice}"
+            self._note_conflict(f"{text}: {advice}")
             return suffix
         return ""
 
@@ -246,12 +249,6 @@ class FileDelivery:
     def _is_disposable(self, row: OutputRow) -> bool:
         """Return whether any call's version of this file will do."""
         return False
-
-    def _advise_on_conflict(self, row: OutputRow, name: str) -> str:
-        advice = "give each item its own file"
-        if _may_be_appended(row):
-            advice += f". If items append to it, {self._advise_on_appending(name)}"
-        return advice
 
     def _advise_on_appending(self, name: str) -> str:
         return f"write a first line to {name} before the run, and send it"

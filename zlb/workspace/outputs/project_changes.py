@@ -48,7 +48,6 @@ from zlb.workspace.outputs.project_places import (
 from zlb.workspace.outputs.written_files import Written
 from zlb.workspace.parts import ProjectParts, show_name
 from zlb.workspace.project.delivery_gate import gate
-from zlb.workspace.project.ignored_names import IGNORE_FILE, is_ignored_by_name
 from zlb.workspace.warned import warn_once
 
 if TYPE_CHECKING:
@@ -232,17 +231,9 @@ class ProjectDelivery(FileDelivery):
 
     def _is_disposable(self, row: OutputRow) -> bool:
         """Tools keep their caches in hidden directories."""
-        part, name = self._parts.split(row.name) or ("", "")
+        _, name = self._parts.split(row.name) or ("", "")
         *folders, _ = name.split("/")
-        return any(folder.startswith(".") for folder in folders) or is_ignored_by_name(part, name)
-
-    def _advise_on_conflict(self, row: OutputRow, name: str) -> str:
-        part, line = self._parts.split(row.name) or ("", "")
-        advice = super()._advise_on_conflict(row, name)
-        if not line:  # the file itself is included, so it has no ignore file
-            return advice
-        ignore_file = self._show(Path(part, IGNORE_FILE))
-        return f"{advice}. If any item's version will do, add the line {line} to {ignore_file}"
+        return any(folder.startswith(".") for folder in folders)
 
     def _advise_on_appending(self, name: str) -> str:
         return f"write a first line to {name} before the run, and do not ignore it"

@@ -32,7 +32,6 @@ class _Rule(NamedTuple):
     ignores: bool
     """False after a `!`."""
     needs_directory: bool
-    text: str
 
 
 class IgnoreFile:
@@ -61,7 +60,7 @@ class IgnoreFile:
             if pattern.regex is None:
                 raise ValueError(line)
             expression = re.compile(pattern.regex.pattern.replace(_BELOW_MATCH, "(?!)"), re.DOTALL)
-            self._rules.append(_Rule(expression, bool(pattern.include), text.endswith("/"), text))
+            self._rules.append(_Rule(expression, bool(pattern.include), text.endswith("/")))
 
     def judge(self, name: str, is_directory: bool) -> bool | None:
         """Return whether an entry is ignored; None if no rule matches it."""
@@ -69,17 +68,6 @@ class IgnoreFile:
         for rule in reversed(self._rules):
             if (is_directory or not rule.needs_directory) and rule.expression.search(name):
                 return rule.ignores
-        return None
-
-    def judge_by_name(self, name: str) -> bool | None:
-        """Like `judge` for a file, but only a line for just that file ignores it. Any `!` rule still counts."""
-        name = unicodedata.normalize("NFC", name.removeprefix(self._prefix))
-        lines = name, f"/{name}", name.rpartition("/")[2]
-        for rule in reversed(self._rules):
-            if rule.ignores and rule.text in lines:
-                return True
-            if not (rule.ignores or rule.needs_directory) and rule.expression.search(name):
-                return False
         return None
 
 

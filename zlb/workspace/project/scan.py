@@ -15,9 +15,8 @@ from zlb.drivers.system.fresh_status import fresh_stat
 from zlb.store import place, scratch
 from zlb.workspace.inputs.checkpoint_files import is_checkpoint
 from zlb.workspace.parts import name_from
-from zlb.workspace.places import ENVIRONMENT_MARKS, VERSION_CONTROL
+from zlb.workspace.places import ENVIRONMENT_MARKS, IGNORE_FILE, VERSION_CONTROL
 from zlb.workspace.project.definition import Project, ProjectError, find_parts, list_included
-from zlb.workspace.project.ignored_names import IGNORE_FILE
 from zlb.workspace.project.spellings import trace_links
 
 if TYPE_CHECKING:
