@@ -356,9 +356,9 @@ def test_running_a_command_leaves_its_function_unchanged_as_workers_assume(comma
 )
 def test_the_notice_names_the_paths_that_mean_the_peers_own(command, items, named, caplog):
     plan = CommandPlan(CommandLine(command))
-    choice = DirectoryChoice(plan, pytest.fail, False, None, False)
+    choice = DirectoryChoice(plan, pytest.fail, False, None)
     for item in items:
-        assert choice.choose((item,), plan.command.read((item,), 1)) == ""
+        assert choice.choose((item,), plan.command.read((item,), 1), False) == ""
     assert caplog.text.count("peer's own") == caplog.text.count(f"peer's own: {named}. ") == bool(named)
 
 
@@ -371,8 +371,8 @@ def test_a_halt_percentage_must_be_reached_in_full(total, count):
 def test_absolute_output_that_is_not_returned_causes_a_warning(returned, warnings, caplog, tmp_path_factory):
     folder = str(tmp_path_factory.mktemp("out"))
     plan = CommandPlan(CommandLine(f"tool > {folder}/{{}}.new", returns=[returned.replace("OUT", folder)]))
-    choice = DirectoryChoice(plan, pytest.fail, False, None, False)
-    assert [choice.choose((item,), [item]) for item in "ab"] == ["", ""]
+    choice = DirectoryChoice(plan, pytest.fail, False, None)
+    assert [choice.choose((item,), [item], False) for item in "ab"] == ["", ""]
     assert caplog.text.count(f"{folder!r}, which means the peer's own") == warnings
 
 
@@ -397,7 +397,7 @@ def test_only_output_into_a_temporary_directory_may_stay_on_peers(
     monkeypatch.chdir(tmp_path / "work")
     plan = CommandPlan(CommandLine(command.replace("TMP", str(tmp_path))))
     can_reach = Mock(return_value=False)
-    choice = DirectoryChoice(plan, lambda *_: DirectoryAccess(None), False, None, False, can_reach)
-    chosen = [choice.choose((item,), plan.command.read((item,), 1)) for item in "ab"]
+    choice = DirectoryChoice(plan, lambda *_: DirectoryAccess(None), False, None, can_reach)
+    chosen = [choice.choose((item,), plan.command.read((item,), 1), False) for item in "ab"]
     assert chosen == ["" if is_optional else plan.directory] * 2
     assert can_reach.call_count == caplog.text.count("means the peer's own") == is_optional

@@ -89,14 +89,14 @@ def draw_line(rng):
 
 def read(line, item, project, items_are_commands=False):
     try:
-        plan = CommandPlan(CommandLine(line, project=project))
+        plan = CommandPlan(CommandLine(line, project=project, items_are_commands=items_are_commands))
     except ValueError as error:
         if re.search("[{]|placeholder|lacks a closing", str(error)):  # a usage error
             return
         raise
     if plan.project:
         plan.project.freeze()
-    run = CommandRun(plan, [(item,)], RunOptions(items_are_commands=items_are_commands))
+    run = CommandRun(plan, [(item,)], RunOptions())
     (row,) = CommandRows(run, lambda *_: DirectoryAccess(None)).open()
     if needs := decode_row(pickle.loads(pickle.dumps(row))).needs:
         with suppress(CommandNotFound), requirement_checks.provide_paths(needs, os.environ):

@@ -86,6 +86,8 @@ echo ::: --version -n 'C:\new'
 'f={}; echo ${f^^} ${f%.*} $(tr a b <<< {})' ::: a.b
 'echo {} k=$KMER' ::: p
 greet ::: p
+{} ::: 'sort a.txt | wc -l' 'echo $KMER > k'
+'{1} {2} | wc -c' ::: greet 'head -n1' echo ::: a.txt
 --env KMER 'printenv KM{}' ::: ER
 --quote grep -c 'disk full' ::: 'b c.txt'
 --workdir reads 'cat {}' ::: s1_1.fq.gz

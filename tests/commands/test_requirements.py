@@ -45,7 +45,7 @@ def top(directory, monkeypatch):
 def find(line, value="x", is_line=False, trusts_peers=True, **options):
     plan = CommandPlan(CommandLine(line, **{"project": Project(), **options}))
     search = RequirementSearch(plan, True, trusts_peers, SharingTokens(outlive_us=True))
-    return search.find((value,), plan.make_call((value,), 1), is_line, False)
+    return search.find((value,), plan.make_call((value,), 1), value if is_line else "", False)
 
 
 def describe(required, top):
@@ -148,7 +148,7 @@ def test_a_requirement_does_not_depend_on_earlier_items(line, top):
     search = RequirementSearch(plan, True, True, tokens)
     for name in ("a.txt", "b", "new", "newer", "a", "program", "included", "own", "link", "folder"):
         item = (f"{top}/raw/{name}",)
-        arguments = item, plan.make_call(item, 1), False, False
+        arguments = item, plan.make_call(item, 1), "", False
         assert search.find(*arguments) == RequirementSearch(plan, True, True, tokens).find(*arguments)
 
 

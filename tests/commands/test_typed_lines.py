@@ -213,6 +213,18 @@ def test_verbose_prints_each_command_on_stderr():
     assert run_in_zlb("--verbose --quiet ::: 'echo a; echo b >&2'") == (0, "a\n", "echo a; echo b >&2\nb\n")
 
 
-def test_a_lone_placeholder_does_not_make_items_code():
-    ended = run_in_zlb("{} ::: 'echo a'")
-    assert (ended.code, ended.out) == (6, "") and "leave out {}" in ended.err
+@pytest.mark.parametrize("line", ["'\"{}\"'", "--quote {}", "--quote {1} x", "./{}", "{}x"])
+def test_only_a_bare_first_placeholder_makes_items_code(line):
+    ended = run_in_zlb(f"{line} ::: 'echo a'")
+    assert (ended.code, ended.out) == (6, "")
+
+
+def test_values_after_a_command_stay_data():
+    ended = run_in_zlb("--quiet -v '{1} {2}' ::: 'printf %s,' ::: 'a; echo $0'")
+    assert ended.out == "printf %s, 'a; echo $0'\na; echo $0,"
+
+
+def test_a_program_with_a_blank_in_its_name_is_no_code():
+    Path("a b").write_text("#!/bin/sh\necho whole")
+    Path("a b").chmod(0o700)
+    assert run_in_zlb("{} ::: './a b'").out == "whole\n"

@@ -28,8 +28,8 @@ class CommandCode(NamedTuple):
 
     @property
     def evaluates_item(self) -> bool:
-        """Whether each item is a whole command line."""
-        return self.script.endswith('; eval "${zlb_1}"')
+        """Whether the first value is code, such as a whole command line."""
+        return '; eval "${zlb_1}"' in self.script
 
 
 class CommandCall(NamedTuple):

@@ -13,12 +13,10 @@ from zlb.workspace.inputs.input_files import CommonFiles
 
 
 def complete(line, item, is_streamed=False, late=(), items_are_commands=False):
-    plan = CommandPlan(CommandLine(line, project=zlb.Project()))
+    plan = CommandPlan(CommandLine(line, project=zlb.Project(), items_are_commands=items_are_commands))
     plan.project.scan_now()
     write_files(dict.fromkeys(late, "late"))
-    return NamedFiles(plan, False, is_streamed, items_are_commands).complete(
-        (item,), 1, plan.make_call((item,), 1)
-    )
+    return NamedFiles(plan, False, is_streamed).complete((item,), 1, plan.make_call((item,), 1))
 
 
 @pytest.mark.parametrize(
@@ -33,6 +31,7 @@ def complete(line, item, is_streamed=False, late=(), items_are_commands=False):
         ("echo {} > data/a", "settings", []),
         ("echo {}", "data/*", []),
         ("ls {}", ".git", []),
+        ("{} x.key", "wc data/a", ["x.key", "data/a"]),
     ],
 )
 def test_ignored_files_are_sent_if_the_line_names_them(line, item, sent):

@@ -101,7 +101,7 @@ def read_run(ctx: click.Context) -> CommandRun:
     try:
         words, lists = split_words(flags.words, flags.arg_file)
         _settle_options(ctx, words)
-        options = _read_options(flags)._replace(items_are_commands=not words)
+        options = _read_options(flags)
         read_input = _read_blocks if flags.pipe else _read_lists
         line, items = read_input(ctx, words, lists)
         line = line._replace(
@@ -112,6 +112,7 @@ def read_run(ctx: click.Context) -> CommandRun:
             env=flags.env,
             peer_paths=flags.peer_path,
             is_on_engine=bool(flags.engine),
+            items_are_commands=not words,
             tag_text=os.fsdecode(read_escapes(flags.tagstring or "")),
         )
         plan = CommandPlan(line._replace(project=_read_project(ctx)))

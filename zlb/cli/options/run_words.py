@@ -14,7 +14,8 @@ from itertools import pairwise
 from typing import NamedTuple
 
 _SHELLS = frozenset(("sh", "bash", "dash", "ksh", "zsh"))
-_PATH_WITH_PLACEHOLDERS = r"[\w./-]*(\{(?:[\w/.#-]*|%)\}[\w./-]*)+"
+_PLACEHOLDER = r"\{(?:[\w/.#-]*|%)\}"
+_PATH_WITH_PLACEHOLDERS = rf"[\w./-]*({_PLACEHOLDER}[\w./-]*)+"
 _ARGUMENT = re.compile(r"(?<!\\)\$\{?[0-9@*]")
 _FIRST_WORD_STANDS_ALONE = re.compile(r"\s*[^\s=;&|<>]+\s*\d?[;&|<>]")
 """A script such as `./step > log` works without its quotes too, because the outer shell does the rest."""
@@ -42,7 +43,10 @@ def join_words(words: Sequence[str], options: WordOptions) -> str:
     text = " ".join(words)
     if not text.strip():  # such as an unset variable, which must not turn file names into commands
         raise ValueError("no command was given; for example: zlb run 'xz -k {}' ::: *.log")
-    quoted = " ".join(_quote(word, options.placeholder) for word in words)
+    quoted_words = [_quote(word, options.placeholder) for word in words]
+    if words[0] == options.placeholder or re.fullmatch(_PLACEHOLDER, words[0]):  # it could be code otherwise
+        quoted_words[0] = f'"{words[0]}"'
+    quoted = " ".join(quoted_words)
     if options.quotes:
         return quoted
     shell, script = _find_script(words)

@@ -211,9 +211,6 @@ class RunReport:
 
     def _give_hints(self, is_unfinished: bool) -> None:
         checkpoint = self._display.checkpoint
-        if self._failures and self._display.text.strip() == self._display.syntax.whole:
-            hint = f"each item was taken as a program's name: to run command lines, leave out {self._display.text}"
-            shared.complain(self._ctx, hint)
         if self._resumed:
             source = checkpoint or "an earlier job"
             shared.complain(self._ctx, f"{humanize.count(self._resumed, 'item')} came from {source}")

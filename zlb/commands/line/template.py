@@ -5,8 +5,10 @@ the added quotes end those instead, and `$(…)` in a file name would run. So an
 script. The script refers to a variable, in the form that suits the quotes around it, and the item is its value.
 """
 
+import os
 import re
 import shlex
+import shutil
 from collections.abc import Sequence
 from functools import cached_property
 
@@ -20,6 +22,7 @@ from zlb.commands.line.shell_syntax import (
     list_quotes,
     list_tokens,
 )
+from zlb.commands.variables import name_function
 
 SHELL_SYNTAX = re.compile(r"[|&;<>()$`\\*?\[\]{}~#!\n]|^\s*\w+=")
 POSIX_WORDS = frozenset(
@@ -55,6 +58,7 @@ class CommandTemplate(Template):
         super().__init__(text, syntax, width)
         self._marked = self.join(MARK * len(self.fields))
         self._quotes = list_quotes(self._marked)
+        self.begins_with_value = bool(re.match(rf"{MARK}(?![^\s;&|<>])", self._marked))
         self._evaluates = bool(_EVALUATES.search(self._marked))
         if QUOTED_DOCUMENT in self._quotes:
             raise ValueError("a placeholder cannot be in a here-document whose delimiter is quoted")
@@ -72,6 +76,20 @@ class CommandTemplate(Template):
         ]
         assignments = " ".join(f"{name}=${{{number}}}" for number, name in enumerate(names, 1))
         return f"{assignments or ':'}; set --; {self.join(references)}"
+
+    @property
+    def evaluating_script(self) -> str:
+        """Replaces `script` if `is_code`. The other values stay data."""
+        start, first, rest = self.script.partition('"${zlb_1}"')
+        return f"{start}eval {first}{rest and shlex.quote(rest)}"
+
+    def is_code(self, values: Sequence[str]) -> bool:
+        """Return whether the first word is a value that only a shell can run, as in `{} ::: 'echo a'`."""
+        if not (self.begins_with_value and (first := values[0])):
+            return False
+        if first in BASH_WORDS or name_function(first) in os.environ:
+            return True
+        return shlex.quote(first) != first and not shutil.which(first)
 
     @property
     def words(self) -> list[list[str]]:
@@ -103,7 +121,10 @@ class CommandTemplate(Template):
 
     def show(self, values: Sequence[str]) -> str:
         """Return a command line that does the same if it is typed into a shell."""
-        return self.join(list(map(_quote, values, self._quotes, strict=False)))
+        quoted = list(map(_quote, values, self._quotes, strict=False))
+        if self.is_code(values):
+            quoted[0] = values[0]
+        return self.join(quoted)
 
 
 def _quote(value: str, around: str) -> str:

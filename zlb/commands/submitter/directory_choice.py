@@ -90,7 +90,6 @@ class DirectoryChoice:
         require_directory: RequireDirectory | None,
         has_volunteers: bool,
         cores: int | None,
-        items_are_commands: bool,
         can_reach: CanReach | None = None,
         tokens: SharingTokens | None = None,
     ) -> None:
@@ -101,7 +100,6 @@ class DirectoryChoice:
         self._can_reach = can_reach
         self._tokens = tokens or SharingTokens()
         self._has_volunteers = has_volunteers
-        self._items_are_commands = items_are_commands
         self._assigned = RESERVED_THREAD_VARIABLES if cores else ()
         self._stage = _Stage.ANYWHERE
         self._access: DirectoryAccess | None = None
@@ -110,8 +108,8 @@ class DirectoryChoice:
         self._finders: dict[int, PathFinder] = {}
         """The finder for each number of columns that an item has."""
 
-    def choose(self, item: Item, values: Sequence[str]) -> DirectoryProof | OutputProof | str:
-        """Return what the worker unpickles as `CommandCall.directory`."""
+    def choose(self, item: Item, values: Sequence[str], is_line: bool) -> DirectoryProof | OutputProof | str:
+        """Return what the worker unpickles as `CommandCall.directory`. With `is_line`, the item is code."""
         plan = self._plan
         if self._require_directory is None:
             if plan.line.workdir and plan.may_use_directory:
@@ -121,9 +119,14 @@ class DirectoryChoice:
             self._warn_of_unreturned(item, values)
             return NO_DIRECTORY
         folders = self._open_finder(item).find_output_folders(item, values)
-        if self._access is None and folders and self._must_leave_output(item, values, folders[0]):
+        if (
+            self._access is None
+            and folders
+            and not is_line
+            and self._must_leave_output(item, values, folders[0])
+        ):
             return NO_DIRECTORY
-        if self._stage is not _Stage.IN_DIRECTORY and (reason := self._explain_need(item, values)):
+        if self._stage is not _Stage.IN_DIRECTORY and (reason := self._explain_need(item, values, is_line)):
             self._access = self._access or self._require_directory(plan.directory, reason)
             self._enter_directory(self._access, reason)
         if self._access is None and folders:
@@ -154,7 +157,7 @@ class DirectoryChoice:
 
     def _must_leave_output(self, item: Item, values: Sequence[str], folder: str) -> bool:
         """Return whether the item would fail only for want of a temporary `folder`, which each machine has."""
-        if self._can_reach is None or self._plan.line.workdir or self._items_are_commands:
+        if self._can_reach is None or self._plan.line.workdir:
             return False
         if not self._open_finder(item).writes_only_temporary(item, values):
             return False
@@ -176,11 +179,11 @@ class DirectoryChoice:
         if folder := next(filter(is_temporary, folders), None):
             log.warning(UNRETURNED, folder)
 
-    def _explain_need(self, item: Item, values: Sequence[str]) -> str | None:
+    def _explain_need(self, item: Item, values: Sequence[str], is_line: bool) -> str | None:
         """Return why the item needs the submitter's directory; None if it does not."""
         if self._plan.line.workdir:
             return "they have a --workdir"
-        if self._items_are_commands:  # their variables would not travel elsewhere
+        if is_line:  # their variables would not travel elsewhere
             return "the items are command lines"
         paths = self._open_finder(item).find(item, values)
         if not paths:

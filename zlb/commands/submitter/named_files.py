@@ -35,13 +35,10 @@ class NamedFiles:
     With `is_streamed`, items arrive during the run, and may name files that were written after the project's scan.
     """
 
-    def __init__(
-        self, plan: CommandPlan, has_volunteers: bool, is_streamed: bool, items_are_commands: bool
-    ) -> None:
+    def __init__(self, plan: CommandPlan, has_volunteers: bool, is_streamed: bool) -> None:
         self._plan = plan
         self._has_volunteers = has_volunteers
         self._is_streamed = is_streamed
-        self._items_are_commands = items_are_commands
 
     def complete(self, item: Item, number: int, call: CommandCall) -> CommandCall:
         """Return the call with these files, or with a problem. A project must have been scanned by now."""
@@ -97,8 +94,8 @@ class NamedFiles:
 
     def _list_words(self, item: Item, number: int) -> list[str]:
         """Return those that may be files which only this item reads."""
-        if self._items_are_commands:
-            return list_line_inputs(" ".join(item))
+        if line := self._plan.find_line(item, self._plan.find_template(item).read(item, number)):
+            return list_line_inputs(line)
         return self._plan.list_own_inputs(item, number)
 
     def _list_omitted(self, item: Item, number: int, named: NamedPaths) -> Iterator[str]:

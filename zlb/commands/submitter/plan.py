@@ -85,6 +85,7 @@ class CommandLine(NamedTuple):
     is_piped: bool = False
     peer_paths: Sequence[str] = ()
     is_on_engine: bool = False
+    items_are_commands: bool = False
 
 
 class _Variant(NamedTuple):
@@ -92,6 +93,7 @@ class _Variant(NamedTuple):
 
     template: CommandTemplate
     code: CommandCode
+    evaluating_code: CommandCode
     own_inputs: Sequence[str]
     """Those of `list_inputs` that depend on the item."""
 
@@ -255,7 +257,8 @@ class CommandPlan:
             redirections = list_redirections(f"{mark_values(placed)}\n{self._read_called_code(template)}")
             code = CommandCode(placed.script, words if is_plain else (), tuple(redirections))
             own_inputs = [word for word in list_inputs(template) if "\0" in word]
-            self._variants[width] = _Variant(template, code, own_inputs)
+            evaluating_code = code._replace(script=placed.evaluating_script, words=())
+            self._variants[width] = _Variant(template, code, evaluating_code, own_inputs)
         return self._variants[width]
 
     def _read_called_code(self, template: CommandTemplate) -> str:
@@ -272,21 +275,31 @@ class CommandPlan:
     def _is_shell_word(self, word: str) -> bool:
         return word in BASH_WORDS or word in _BUILT_IN_FILES or name_function(word) in self._variables
 
+    def _choose_variant(self, item: Item) -> _Variant:
+        return self._find_variant(len(item) if self._width else 0)
+
     def find_template(self, item: Item) -> CommandTemplate:
-        return self._find_variant(len(item) if self._width else 0).template
+        return self._choose_variant(item).template
+
+    def find_line(self, item: Item, values: Sequence[str]) -> str:
+        """Return the item's whole command line if the item is code, and otherwise nothing."""
+        if self.line.items_are_commands:
+            return " ".join(item)
+        template = self.find_template(item)
+        return template.show(values) if template.is_code(values) else ""
 
     def list_own_inputs(self, item: Item, number: int) -> list[str]:
         """Return the words that may be files which only this item's command reads."""
-        variant = self._find_variant(len(item) if self._width else 0)
+        variant = self._choose_variant(item)
         values = variant.template.read(item, number)
         return [fill_word(word, values) for word in variant.own_inputs]
 
-    def find_own_code(self, item: Item) -> CommandCode | None:
+    def find_own_code(self, item: Item, values: Sequence[str]) -> CommandCode | None:
         """Return None unless the item calls for another script than the function has."""
-        if len(item) == self._width or not self._width:
-            return None
-        code = self._find_variant(len(item)).code
-        return None if code == self._variants[self._width].code else code
+        variant = self._choose_variant(item)
+        if variant.template.is_code(values):
+            return variant.evaluating_code
+        return None if variant.code == self._variants[self._width].code else variant.code
 
     def show(self, item: Item, number: int) -> str:
         return self.describe().show(item, number)

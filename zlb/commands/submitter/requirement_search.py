@@ -74,11 +74,10 @@ class RequirementSearch:
         self._own_scripts = list(map(os.path.abspath, filterfalse(self._is_outside, plan.script_paths)))
         self._advice = PathAdvice(plan, trusts_peers)
 
-    def find(self, item: Item, call: CommandCall, is_line: bool, is_in_directory: bool) -> ItemNeeds | None:
-        """With `is_line`, the item is a command line. With `is_in_directory`, a `DirectoryProof` covers its data."""
-        line = " ".join(item) if is_line else ""
-        words = list(list_path_words(line, self._variables.keys())) if is_line else self._list_words(item)
-        if not (is_line or self._plan.project or self._has_paths or "/" in "".join(call.values)):
+    def find(self, item: Item, call: CommandCall, line: str, is_in_directory: bool) -> ItemNeeds | None:
+        """`line` is from `find_line`. With `is_in_directory`, a `DirectoryProof` covers its data."""
+        words = list(list_path_words(line, self._variables.keys())) if line else self._list_words(item)
+        if not (line or self._plan.project or self._has_paths or "/" in "".join(call.values)):
             return None  # as for most short commands, which must not be slowed
         self._paths.stat_file.cache_clear()
         filled = [_fill(word, call.values) for word in words]
@@ -96,7 +95,7 @@ class RequirementSearch:
         if is_in_directory:
             found = [path for path in found if INSTALLED.fullmatch(path.shown)]
         paths = tuple(self._complete(found, call))
-        is_remote_line = is_line and self._is_remote
+        is_remote_line = bool(line) and self._is_remote
         if not (paths or of_scripts.variables or is_remote_line):
             return None
         variables = of_scripts.variables
@@ -105,7 +104,7 @@ class RequirementSearch:
         appends = of_scripts.appends or APPENDING.search(line or self._plan.line.text)
         advice, single = self._advice.advise(paths)
         needs = ItemNeeds(paths, advice, bool(appends), variables=variables, single_advice=single)
-        if is_line:
+        if line:
             certain = list_certain_programs(line, self._plan.function_names)
             optional = sorted(list_optional_programs(line))
             needs = needs._replace(programs=tuple(certain), optional_programs=tuple(optional))

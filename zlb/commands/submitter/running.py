@@ -53,7 +53,6 @@ class RunOptions(NamedTuple):
     tags_lines: bool = False
     gpus: float = 0
     labels: tuple[str, ...] = ()
-    items_are_commands: bool = False
     echo_stream: int = 0
     job_log: bytes = b""
     appends_to_log: bool = False
@@ -86,7 +85,7 @@ class CommandRun(NamedTuple):
             halts_on_success=options.halt is not None and not options.halt.counts_failures,
             prints_json=prints_json,
             halt=options.halt,
-            items_are_commands=options.items_are_commands,
+            items_are_commands=self.plan.line.items_are_commands,
             echo_stream=options.echo_stream,
             job_log=options.job_log,
             appends_to_log=options.appends_to_log,
@@ -107,13 +106,7 @@ class CommandRows:
         self._is_remote = require_directory is not None
         tokens = tokens or SharingTokens()  # a local run leaves none
         self._directories = DirectoryChoice(
-            run.plan,
-            require_directory,
-            run.options.volunteers,
-            run.options.cores,
-            run.options.items_are_commands,
-            can_reach,
-            tokens,
+            run.plan, require_directory, run.options.volunteers, run.options.cores, can_reach, tokens
         )
         self._search: RequirementSearch | None = None
         if self._is_remote or run.plan.project:
@@ -124,9 +117,7 @@ class CommandRows:
         if run.plan.project or run.plan.transfers.is_used:
             has_volunteers = run.options.volunteers and self._is_remote
             is_streamed = not isinstance(run.items, Sized)
-            self._named_files = NamedFiles(
-                run.plan, has_volunteers, is_streamed, run.options.items_are_commands
-            )
+            self._named_files = NamedFiles(run.plan, has_volunteers, is_streamed)
         self._live_display = run.describe(prints_json=False) if run.options.is_live else None
         self._window: BlockWindow | None = None
         self.pending: dict[int, Item] = {}
@@ -254,18 +245,16 @@ class CommandRows:
             self.problem_count += 1
             self.first_problem = self.first_problem or call.problem
             return call
-        directory = self._directories.choose(item, call.values)
+        line = self._plan.find_line(item, call.values)
+        directory = self._directories.choose(item, call.values, is_line=bool(line))
         if directory:
             call = call._replace(directory=directory, environment=self._directories.environment)
-        if self._search:
-            is_line = self._options.items_are_commands
-            if needs := self._search.find(item, call, is_line, bool(directory)):
-                call = call._replace(needs=self._expect_spares(needs))
-                if not self.outside_output:
-                    self.outside_output = needs.show_written()
+        if self._search and (needs := self._search.find(item, call, line, bool(directory))):
+            call = call._replace(needs=self._expect_spares(needs))
+            self.outside_output = self.outside_output or needs.show_written()
         if self._live_display:
             call = call._replace(tag=self._live_display.make_tag(item, number))
-        if code := self._plan.find_own_code(item):
+        if code := self._plan.find_own_code(item, call.values):
             call = call._replace(code=code)
         return call
 

@@ -100,7 +100,7 @@ def _adapt_to_project(command: PreparedCommand, project: ProjectPaths) -> None:
     if command.code.evaluates_item:
         from zlb.commands.copy_demands import adapt_line
 
-        command.values = [adapt_line(line, project) for line in command.values]
+        command.values = [adapt_line(command.values[0], project), *command.values[1:]]
     if command.call.extras.stdin is not None:
         from zlb.workspace.directory.untranslated_data import check_block
 
@@ -135,7 +135,7 @@ def _correct_translation(code: CommandCode, project: ProjectPaths) -> CommandCod
 
 def _note_redirections(code: CommandCode, values: Sequence[str]) -> None:
     redirections = list(code.redirections)
-    if code.evaluates_item and re.search(">|tee", line := " ".join(values)):
+    if code.evaluates_item and re.search(">|tee", line := values[0]):
         from zlb.commands.line.references import list_redirections
 
         redirections += list_redirections(line)
