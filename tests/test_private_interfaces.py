@@ -19,7 +19,6 @@ from zlb import private_interfaces
 from zlb.calls.packing import misleading_copies, used_packages
 from zlb.calls.program.common import snapshots
 from zlb.calls.program.submitter import own_code
-from zlb.calls.worker import seeding_code
 from zlb.core.grid_errors import InstallFailed
 from zlb.hosts.packages import UNRESOLVED
 from zlb.software.uv import Uv, is_absence
@@ -74,7 +73,6 @@ def test_the_bytecode_of_this_python_is_understood():
     assert set(own_code.list_imports(code, "email")) >= {"json.decoder", "csv", "os", "email"}
     assert list(used_packages._list_imports(code)) == ["json.decoder", "csv", "os"]
     assert snapshots.inspect_code(code) == ({*read, "total"}, {"total"}, True)
-    assert seeding_code.read_seeding(namespace["work"]) == (True, True, False)
     assert misleading_copies._find_silent_lookup(code) == "globals()"
 
 

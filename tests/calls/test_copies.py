@@ -139,6 +139,41 @@ def test_generators_that_are_used_as_in_a_loop_give_its_numbers(grid, make):
         assert grid.submit(draw, rng).result() == rng.random()
 
 
+class Walk:
+    def advance(self, rng):
+        return rng.random()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "draw",
+    [
+        lambda rng, args: args.seed + rng.random(),
+        lambda rng, _: Walk().advance(rng),
+        lambda rng, _: random.Random().seed(1) or rng.random(),
+    ],
+    ids=["attribute", "own method", "other generator"],
+)
+def test_only_seeding_the_generator_itself_counts(grid, draw):
+    rng = random.Random(0)
+    with pytest.raises(zlb.JobFailed, match="same random numbers"):
+        list(grid.map(lambda args: draw(rng, args), [SimpleNamespace(seed=1)] * 2))
+
+
+@pytest.mark.slow
+def test_calls_may_set_the_state_of_a_shared_numpy_generator(grid):
+    def assign(number):
+        rng.bit_generator.state = np.random.PCG64(number).state
+        return rng.random()
+
+    rng = np.random.default_rng(0)
+    assert list(grid.map(assign, range(3))) == [np.random.default_rng(number).random() for number in range(3)]
+    assert (
+        len(set(grid.map(lambda number: rng.bit_generator.advance(9 * number) and rng.random(), range(3))))
+        == 3
+    )
+
+
 def seed_with(rng, number):
     rng.seed(number)
 

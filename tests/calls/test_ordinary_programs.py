@@ -294,6 +294,31 @@ def test_a_generator_of_the_script_fails_a_map_unless_calls_reseed_it(make_progr
     assert {type(result) for result in results} == {zlb.JobFailed if fails else float}
 
 
+LATE_MODULES = {
+    "draws from an object": ("rng = random.Random(1)\ndef draw(x): return rng.random()", True),
+    "draws from the global one": ("random.seed(1)\ndef draw(x): return random.random()", True),
+    "draws by a bare name": ("from random import *\nseed(1)\ndef draw(x): return gauss()", True),
+    "lets a library draw": ("import uuid\nrandom.seed(1)\ndef draw(x): return uuid.uuid8()", False),
+    "draws only at import": ("from lab_inner import rng\nfirst = rng.random()\ndef draw(x): return x", False),
+    "seeds in each call": (
+        "import numpy.random as r\nr.seed(1)\ndef draw(x): r.seed(x); return r.random()",
+        False,
+    ),
+}
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize("kind", LATE_MODULES)
+def test_generators_of_a_module_that_only_calls_import_are_watched(kind, tmp_path, monkeypatch):
+    source, fails = LATE_MODULES[kind]
+    (tmp_path / "lab_inner.py").write_text("import random\nrng = random.Random(1)")
+    (tmp_path / "lab_late.py").write_text(f"import random\n{source}")
+    monkeypatch.syspath_prepend(tmp_path)
+    with zlb.Grid(1, max_tasks_per_child=1) as grid:
+        _, second = grid.map(lambda x: __import__("lab_late").draw(x), [0, 1], return_exceptions=True)
+    assert "same random numbers" in str(second) if fails else not isinstance(second, Exception)
+
+
 def test_an_initializer_may_reseed_what_a_module_has_seeded(make_program):
     program = make_program("random.seed(1)", "", "random.random()")
     program.run("prepare = lambda: model.random.seed()")

@@ -172,7 +172,9 @@ IDIOMS = {
         error="read-only",
     ),
     "shared generator": Feature(
-        "RNG.random()", "import random\nRNG = random.Random(1)", error="same random numbers"
+        "ARGS.seed + RNG.random()",
+        "import argparse, random\nARGS = argparse.Namespace(seed=1)\nRNG = random.Random(ARGS.seed)",
+        error="same random numbers",
     ),
     "seeded generator": Feature(
         "RNG.seed(path.name) or RNG.random()", "import random\nRNG = random.Random(1)"

@@ -228,8 +228,6 @@ class CallLoader:
         """Whether the latest arguments have brought classes or globals."""
         self.function_users: Users = "batch"
         """Of the generators in the latest function."""
-        self._sample: tuple[object, ...] = ()
-        """The first arguments of the running batch, if it may draw from a copy of a generator."""
 
     def initialize(self, initializer: Sequence[Source]) -> None:
         """Call the initializer, if there is one and it has not succeeded yet."""
@@ -252,11 +250,6 @@ class CallLoader:
         """Return whether calls have left results in a `functools.cache` of the script."""
         caches = (cache for function in self._functions.values() for cache in function.caches)
         return any(cache.cache_info().currsize for cache in caches)
-
-    def take_sample(self) -> object:
-        """After a batch, return its function with some of its arguments."""
-        sample, self._sample = self._sample, ()
-        return self._current and self._current.value, sample
 
     def load_function(self, key: int, code: Sequence[Source]) -> Any:
         self.function_users = "map" if key & IS_MAP else "batch"
@@ -300,7 +293,6 @@ class CallLoader:
         assert self._current is not None
         rows, keywords, snapshot = self._load_arguments(arguments)
         self._current.watch_generators(self.function_users)
-        self._sample = (rows[0], keywords) if generator_draws.copies else ()
         if running.observer:
             first_values = list_call_values(self._current.value, rows[0], keywords)
             running.observer.note_mentioned([*first_values, rows[1:]])

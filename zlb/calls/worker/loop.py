@@ -258,7 +258,7 @@ class WorkerLoop:
         if why := self._program.explain_lacking():
             results.flags |= GROWN
         elif generator_draws.copies:
-            why = generator_draws.report(self._loader.take_sample())
+            why = generator_draws.report()
         if why:
             from zlb.core.grid_errors import JobFailed  # most workers need none
 

@@ -90,13 +90,16 @@ class WorkerProgram:
         """Set once the settings were applied in a project's copy."""
         names = "logging", "matplotlib", "multiprocessing", *LAZY_LIBRARIES
         libraries = dict.fromkeys(names, self._import_library)
-        self._finder = ProgramFinder(self._modules, self._is_in_copy, self._import_watched, libraries)
+        self._finder = ProgramFinder(self._modules, self._is_in_copy, self._import_own, libraries)
         self._variables = ModuleVariables()
         self._changes: ModuleChanges = {}, ()
         self._revision: int | None = None
         """None until the first set-up has succeeded."""
         self._left: LeftState | None = None
-        """None until a watched module is imported."""
+        """None until one of the program's modules is imported."""
+        self._own_modules: list[str] = []
+        """Those that were imported here, even if the submitter has not imported them."""
+        self._import_depth = 0
         self._home_environment = HomeEnvironment()
         self._log_levels: Mapping[str, int] = {}
         self._forwarder: LogForwarder | None = None
@@ -146,7 +149,7 @@ class WorkerProgram:
         if self._left and revision != self._revision:
             shared_objects.use([])
             self._left.forget()
-            self._left.note(self._finder.watched)
+            self._left.note([*self._finder.watched, *self._own_modules])
         self._revision = revision
 
     @property
@@ -320,25 +323,38 @@ class WorkerProgram:
         self._configure_libraries()
 
     @contextmanager
-    def _import_watched(self, module: ModuleType) -> Iterator[None]:
-        from zlb.calls.program.common.import_records import import_records  # most scripts have no modules
-        from zlb.calls.worker.left_state import LeftState
+    def _import_own(self, module: ModuleType) -> Iterator[None]:
+        """Once the outermost import has ended, what changes in the modules is the calls' doing."""
+        from zlb.calls.worker.left_state import LeftState  # most scripts have no modules
 
         name = object.__getattribute__(module, "__name__")  # a lazy module may be about to load
-        is_outermost = not self._is_importing
+        is_outermost = self.has_settings and not self._import_depth
         random_states = generator_draws.read_library_states() if is_outermost else {}
+        self._import_depth += 1
+        try:
+            with self._import_watched(name, module) if name in self._finder.watched else nullcontext():
+                yield
+        finally:
+            self._import_depth -= 1
+        self._own_modules.append(name)
+        if is_outermost:
+            generator_draws.watch_libraries(name, random_states)
+            self._left = self._left or LeftState()
+            self._left.note([*self._finder.watched, *self._own_modules])
+
+    @contextmanager
+    def _import_watched(self, name: str, module: ModuleType) -> Iterator[None]:
+        """The program has imported this module too."""
+        from zlb.calls.program.common.import_records import import_records
+
         noting_files = self._discarded.importing() if self._discarded else nullcontext()
         with self._variables.importing(), noting_files:
             with self._leave_private_directory(), self._keep_settings(), import_records.recording(module):
                 yield
             if self._reports_modules:
                 self._reporter.note_import(name, self._variables.list_values)
-        if is_outermost:
-            if running.batch.directory:
-                running.batch.directory.note_import()
-            generator_draws.watch_libraries(name, random_states)
-            self._left = self._left or LeftState()
-            self._left.note(self._finder.watched)
+        if running.batch.directory and not self._is_importing:
+            running.batch.directory.note_import()
 
     @contextmanager
     def _keep_settings(self) -> Iterator[None]:

@@ -63,6 +63,19 @@ def ask_finders(
     return None
 
 
+def ask_later_finders(
+    finder: object, name: str, path: Sequence[str] | None, target: ModuleType | None
+) -> ModuleSpec | None:
+    """Return what the import would find without this entry of `sys.meta_path`; None for a module of zlb."""
+    if name.partition(".")[0] == "zlb" or finder not in sys.meta_path:
+        return None
+    return ask_finders(sys.meta_path[sys.meta_path.index(finder) + 1 :], name, path, target)
+
+
+def is_own_spec(spec: ModuleSpec) -> bool:
+    return bool(spec.has_location and spec.origin and not is_installed(spec.origin))
+
+
 class BaselineFinder:
     """An entry of `sys.meta_path` that records what each of the program's own modules is like when its import ends."""
 
@@ -78,10 +91,8 @@ class BaselineFinder:
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        if name.partition(".")[0] == "zlb" or self not in sys.meta_path:
-            return None
-        spec = ask_finders(sys.meta_path[sys.meta_path.index(self) + 1 :], name, path, target)
-        if spec and spec.has_location and spec.origin and not is_installed(spec.origin):
+        spec = ask_later_finders(self, name, path, target)
+        if spec and is_own_spec(spec):
             surround_import(spec, _record_baseline)
         return spec
 

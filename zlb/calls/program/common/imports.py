@@ -14,7 +14,7 @@ from types import CodeType, ModuleType
 from typing import Any, cast
 
 from zlb.calls.exchange.installed import is_installed
-from zlb.calls.program.common.import_hooks import ask_finders, surround_import
+from zlb.calls.program.common.import_hooks import ask_finders, ask_later_finders, is_own_spec, surround_import
 from zlb.calls.program.common.source_reports import substituted_sources
 from zlb.workspace.notices import notices
 
@@ -93,7 +93,7 @@ class ProgramFinder:
         self.watched: Collection[str] = ()
         """The modules whose variables the submitter follows."""
         self._around_import = around_import
-        """Returns the context in which one of `watched` runs."""
+        """Returns the context in which one of the program's own modules runs."""
         self._libraries = libraries
         """The same for the libraries whose settings travel."""
         self.foreign: set[str] = set()
@@ -122,13 +122,14 @@ class ProgramFinder:
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        spec = self._find_own(name, path)
-        if self.translate and (spec := spec or self.find_elsewhere(name, path)):
-            is_source = type(spec.loader) in (SourceFileLoader, _ImportedLoader)
-            if is_source and spec.origin and self._is_original(spec.origin):
-                spec.loader = _TranslatingLoader(cast(SourceFileLoader, spec.loader), self.translate)
-        context = self._around_import if name in self.watched else self._libraries.get(name)
-        if context and (spec := spec or self.find_elsewhere(name, path)):
+        spec = self._find_own(name, path) or ask_later_finders(self, name, path, target)
+        if spec is None:
+            return None
+        is_source = type(spec.loader) in (SourceFileLoader, _ImportedLoader)
+        if self.translate and is_source and spec.origin and self._is_original(spec.origin):
+            spec.loader = _TranslatingLoader(cast(SourceFileLoader, spec.loader), self.translate)
+        is_own = name in self.watched or (is_own_spec(spec) and name not in self._libraries)
+        if context := self._around_import if is_own else self._libraries.get(name):
             surround_import(spec, context)
         return spec
 
@@ -176,8 +177,8 @@ class ProgramFinder:
                 f"module {name}",
             )
 
-    def find_elsewhere(self, name: str, path: Sequence[str] | None = None) -> ModuleSpec | None:
-        return ask_finders((finder for finder in sys.meta_path if finder is not self), name, path)
+    def find_elsewhere(self, name: str) -> ModuleSpec | None:
+        return ask_finders((finder for finder in sys.meta_path if finder is not self), name, None)
 
     def _report_version(self, module: str) -> None:
         notices.add(self._mismatches[module], "versions")
