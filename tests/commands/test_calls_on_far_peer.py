@@ -137,6 +137,9 @@ def test_a_result_that_is_data_does_not_count_after_a_missed_path(far, volunteer
         checked = grid.options(verify=verify) if verify else grid
         with pytest.raises(zlb.JobFailed, match="raw, which exists here"):
             checked.submit(make_search("glob"), "raw").result()
+        if volunteers:
+            with pytest.raises(zlb.JobFailed, match="raw, which exists here"):
+                grid.map(make_search("glob"), ["raw"], detach=True).result()
         assert checked.submit(make_search("glob"), "nowhere").result() == []
         with pytest.raises(FileNotFoundError):
             checked.submit(lambda: os.scandir("raw")).result()

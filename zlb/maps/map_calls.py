@@ -12,6 +12,7 @@ from zlb.calls.client.lifecycle import Call, CallSpec, DiskFull, may_prefetch
 from zlb.calls.client.map_delivery import MapDelivery, Unpacked
 from zlb.calls.client.tally import format_error
 from zlb.calls.exchange.command_errors import FIRST_ROUND, LAST_ROUND
+from zlb.calls.exchange.missed_paths import MISSED_REPORT
 from zlb.calls.packing.call_batch import Batch, BatchEnd, Returned
 from zlb.calls.unread_failures import MapFailures
 from zlb.core import humanize
@@ -470,9 +471,10 @@ class _MapCall(Call):
         count = len(answer.values)
         errors = answer.errors
         self._account(count, answer.busy_ns)
+        missed_reports = [("", text) for text in answer.notices if text.startswith(MISSED_REPORT)]
         delivery = MapDelivery(
             count,
-            Unpacked(answer.values, errors, answer.size),
+            Unpacked(answer.values, errors, answer.size, missed_reports),
             answer.where,
             failed=len(errors),
             last_error=format_error(errors[max(errors)]) if errors else "",

@@ -16,7 +16,7 @@ class Unpacked(NamedTuple):
     errors: dict[int, BaseException]
     size: int = 0
     notices: Sequence[tuple[str, str]] = ()
-    """The worker's, which have been relayed."""
+    """The worker's, which have been relayed. Of results that came as plain data, only those about missed paths."""
 
 
 class MapDelivery(NamedTuple):

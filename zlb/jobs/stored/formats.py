@@ -213,6 +213,8 @@ class KeptResults(Record, tag=1):
     """Whether this has only the files of a failed attempt that another has followed. It does not end its item."""
     pins: list[KeptPin] = []
     """From format 4 on: all its files. `files` then names a split container, and `embedded` is only its first file."""
+    missed_reports: list[str] = []
+    """For the form "values", which has no notices: those that only the submitter can check. See `missed_paths.py`."""
 
 
 class KeptNotice(Record, tag=2):

@@ -99,13 +99,14 @@ class KeptResultReader:
         `warns` logs the workers' warnings, which is for a keeper that has not. Raise `OSError`, or `ValueError` for
         files that can never be stored as they are.
         """
-        notices = []
+        notices = [("", text) for text in kept.missed_reports]
         if kept.form != "values":
             self._listen(was_received=False)
             notices = objections.list_notices(self._open_packed(kept))
         objection = ""
         if not kept.failed:
             objection = objections.find_objection(notices, kept.peer, self.destination.began_wall_ns)
+        if len(kept.failed) < len(kept.numbers):
             texts = [text for _, text in notices]
             if why := find_repeated_draws(texts) or find_missed_path(texts):
                 warn_on_stderr(why, why)

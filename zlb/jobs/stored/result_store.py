@@ -338,6 +338,7 @@ class PageWriter(ResultWriter):
             kept.form = "buffers"
         else:
             kept.form = "values"
+            kept.missed_reports = [text for _, text in seen.notices]
             causes = {index: error.__cause__ for index, error in seen.errors.items()}  # pickle drops them
             results = Blob(pickle.dumps((seen.values, seen.errors, causes), 5))
         if results.size < BUFFER_BYTES_MIN:
