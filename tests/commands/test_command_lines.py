@@ -236,7 +236,7 @@ def test_a_file_that_the_command_names_is_sent_too(command, unsent):
     for name in "a", "a.idx", "a.out", "conf", "sent/ref":
         Path(name).touch()
     plan = CommandPlan(CommandLine(command, sends=["{}", "sent"], returns=["{}.out"]))
-    call = NamedFiles(plan, False, False, False).complete(("a",), 1, plan.make_call(("a",), 1))
+    call = NamedFiles(plan, False, False).complete(("a",), 1, plan.make_call(("a",), 1))
     assert [file.name for file in call.files[1:]] == ([unsent] if unsent else [])
 
 

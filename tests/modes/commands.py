@@ -23,7 +23,7 @@ BODIES = {
     "tee": Body("cat {} | tee {.}.out", ("{.}.out",), "own"),
     "mode": Body("cp {} {}.out; chmod +x {}.out", ("{}.out",), "own"),
     "join": Body("mkdir -p out; cat ref {} > out/{#}", ("out/{#}",), "own"),
-    "wildcard": Body("cat refs/* {} | wc -l"),
+    "wildcard": Body("cat refs/* *.ref {} | wc -l"),
     "directory": Body("mkdir -p r{#}; cp {} r{#}/copy", ("r{#}",), "own"),
     "split": Body("split -l1 {} {.}_", ("{.}_*",), "own"),
     "edit": Body("sed -i s/$/0/ {}", ("{}",), "input"),
@@ -183,7 +183,7 @@ class Commands(Work):
         if self.body_name in ("join", "computed name"):
             files["ref"] = "ref\n"
         if self.body_name == "wildcard":  # nothing sends these
-            files |= {"refs/a": "a\n", "refs/b": "b\n"}
+            files |= {"refs/a": "a\n", "refs/b": "b\n", "c.ref": "c\n"}
         if self.body.writes in ("log", "common"):
             files[self.body.outputs[0]] = "old\n"
         return files

@@ -1,6 +1,7 @@
 """The place of the store must not show in what an item does."""
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -49,6 +50,29 @@ def run_command(run, command, *options, **variables):
 def test_git_in_a_command_finds_no_repository_above_the_store(run, tmp_path, options):
     variables = {"ZLB_STORE_DIR": str(tmp_path / "disk"), "ZLB_OVERLAY": "0"}
     assert run_command(run, APPLY, *options, **variables) == ["patched"]
+
+
+@pytest.mark.sampled(3)
+@pytest.mark.parametrize(
+    ("options", "remedy"),
+    [
+        ("--project", "--project=.. --include ../.git"),
+        ("--project=..", "--include ../.git"),
+        ("--send input", "--send ../.git"),
+    ],
+)
+def test_a_command_fails_if_git_misses_the_repository(run, capfd, options, remedy):
+    command = "echo $(git rev-parse --is-inside-work-tree)"
+    with pytest.raises(subprocess.CalledProcessError):
+        run_command(run, command, *options.split())
+    assert f"exit code 0, and Git did not find your repository: pass {remedy}" in capfd.readouterr().err
+    assert run_command(run, command, *options.split(), *remedy.split()) == ["true"]
+
+
+@pytest.mark.nightly
+def test_git_may_complain_if_there_is_no_repository(run, tmp_path):
+    shutil.rmtree(tmp_path / ".git")
+    assert run_command(run, "git status || echo none", "--project") == ["none"]
 
 
 def test_a_call_keeps_its_own_ceilings_too(run):

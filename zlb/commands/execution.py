@@ -45,8 +45,9 @@ class ShellCommand:
         self._submitter_path = submitter_path
         """The submitter's PATH, if some items may bring its environment."""
         self.program_needs: tuple[Any, ...] = ()
-        """The fields of `ProgramNeeds`. `submitter/running.py` sets them if commands may run
-        elsewhere."""
+        """The fields of `ProgramNeeds`, if commands may run elsewhere."""
+        self.git_remedy = ""
+        """See `advise_on_git`. `submitter/running.py` sets these two."""
         self._launches: dict[str, CommandLaunch] = {}
         """By `CommandCall.directory`. All items with one directory bring the same environment."""
 
@@ -61,9 +62,9 @@ class ShellCommand:
             "code": tuple(self._code),
             "settings": self._settings._asdict(),
             "path": self._submitter_path,
+            "programs": self.program_needs,
+            "git": self.git_remedy,
         }
-        if self.program_needs:
-            state["programs"] = self.program_needs
         return load_command, (self.__qualname__, self._program), state
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -73,6 +74,7 @@ class ShellCommand:
         self._settings = CommandSettings(**state["settings"])
         self._submitter_path = state.get("path", "")
         self.program_needs = state.get("programs", ())
+        self.git_remedy = state.get("git", "")
         self._make_launcher().check_machine(self._submitter_path)
 
     def __call__(self, row: Sequence[Any]) -> tuple[Any, ...]:
@@ -84,7 +86,7 @@ class ShellCommand:
         try:
             command = prepare(call, self._code, self._settings, self._find_launch(call))
             attempt = run(command)
-            result = judge(command, attempt)
+            result = judge(command, attempt, self.git_remedy)
         except CommandNotFound as error:
             raise decline(_complete_remedy(error, call, self._settings), error.is_unmet_need) from None
         return encode_result(result)

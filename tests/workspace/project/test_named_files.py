@@ -76,13 +76,13 @@ PUBLIC = ["data/.zlbignore", "data/a", "data/open.key"]
 def test_a_command_for_volunteers_fails_if_it_names_a_withheld_file(name, is_refused):
     write_files(SECRETS)
     plan = CommandPlan(CommandLine("cat {}", sends=["data"]))
-    call = NamedFiles(plan, True, False, False).complete((name,), 1, plan.make_call((name,), 1))
+    call = NamedFiles(plan, True, False).complete((name,), 1, plan.make_call((name,), 1))
     assert bool(call.problem) == is_refused and not call.files
 
 
 def complete_sent(line, sends, has_volunteers=False):
     plan = CommandPlan(CommandLine(line, sends=sends))
-    return NamedFiles(plan, has_volunteers, False, False).complete(("data",), 1, plan.make_call(("data",), 1))
+    return NamedFiles(plan, has_volunteers, False).complete(("data",), 1, plan.make_call(("data",), 1))
 
 
 @pytest.mark.parametrize(
@@ -92,11 +92,15 @@ def complete_sent(line, sends, has_volunteers=False):
         ("cat {}/*", ["settings"], ["data/a", "data/b"]),
         ("cat data/* {}", ["data/a"], ["data/b"]),
         ("cat data/* {}", ["data"], []),
-        ("cat * ./* {}", ["data/a"], []),
+        ("cat set* {}", ["data/a"], ["settings"]),
+        ("sh -c 'cat set*' {}", ["data/a"], ["settings"]),
+        ("cat [{}s]ettings", ["data/a"], ["settings"]),
+        ("grep '[a-z]*' {}", ["data/a"], []),
+        ("cat 'data/*' {}", ["settings"], ["data/a", "data/b"]),
         ("sed 's/.*/x/' {}", ["settings"], []),
     ],
 )
-def test_a_wildcard_with_a_directory_adds_its_unsent_files(line, sends, added):
+def test_a_wildcard_adds_its_unsent_files(line, sends, added):
     assert [file.name for file in complete_sent(line, sends).files] == added
 
 
@@ -156,7 +160,7 @@ def test_a_directory_among_the_arguments_does_too(is_detached):
 def test_a_checkpoint_does_not_watch_what_is_sent_or_returned_anyway():
     line = CommandLine("cat settings ref data/{} {}.out {}.in", sends=["settings", "data"], returns=["*.out"])
     plan = CommandPlan(line)
-    named = NamedFiles(plan, False, False, False)
+    named = NamedFiles(plan, False, False)
     assert "ref" in named.list_common() and "settings" not in named.list_common()
     assert named.list_own(("a",), 1, plan.make_call(("a",), 1)) == ["a.in"]
 
@@ -164,4 +168,4 @@ def test_a_checkpoint_does_not_watch_what_is_sent_or_returned_anyway():
 def test_an_item_is_no_wildcard():
     plan = CommandPlan(CommandLine("echo {}", sends=["settings"]))
     item = ("data/*",)
-    assert not NamedFiles(plan, False, False, False).complete(item, 1, plan.make_call(item, 1)).files
+    assert not NamedFiles(plan, False, False).complete(item, 1, plan.make_call(item, 1)).files

@@ -167,6 +167,11 @@ def list_line_inputs(line: str) -> list[str]:
     return [text for text in dict.fromkeys(inputs) if text and text not in written]
 
 
+def list_patterns(line: str) -> set[str]:
+    """Return the wildcards that a shell expands. A quoted one, as in `grep '[a-z]*'`, is for its program."""
+    return {word.text for word in _list_nested_words(line) if word.is_pattern}
+
+
 def _expand(word: str) -> str:
     """Insert the variables that may hold a path. Each machine may have its own `$HOME` and `$TMPDIR`."""
 

@@ -10,11 +10,12 @@ import os
 import shlex
 from collections.abc import Iterable, Iterator
 from functools import cached_property, lru_cache
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from zlb.commands.command_call import CommandCall
 from zlb.commands.line.placeholders import Item
-from zlb.commands.line.references import list_line_inputs
+from zlb.commands.line.references import list_line_inputs, list_patterns, mark_values
 from zlb.commands.submitter.plan import CommandPlan
 from zlb.workspace.file_patterns import matches
 from zlb.workspace.inputs.input_files import File, OutputPatterns
@@ -73,14 +74,17 @@ class NamedFiles:
         patterns = call.returns.patterns if call.returns else ()
         declared = {*patterns, *(file.name for file in call.files if isinstance(file, File))}
         others = [word for word in words if word not in declared]  # usually none, which saves system calls
-        others += _expand_in_folders(word for word in others if word not in item)
+        if wildcards := [word for word in others if word not in item and glob.has_magic(word)]:
+            line = self._plan.find_line(item, call.values) or self._plan.show(item, number)
+            others += _expand_relative(wildcards, line)
         inputs = (path for path in others if not matches(place_path(path), patterns))
         return list(self._drop_sent(inputs, call.files))
 
     @cached_property
     def _common_matches(self) -> list[str]:
         """The files that wildcards matched when the run began, unless a common `--send` brings them."""
-        return list(self._drop_sent(_expand_in_folders(self._plan.common_inputs)))
+        line = mark_values(self._plan.command)
+        return list(self._drop_sent(_expand_relative(self._plan.common_inputs, line)))
 
     def _drop_sent(self, paths: Iterable[str], own: Iterable[object] = ()) -> Iterator[str]:
         sent = [file for file in (*own, *self._plan.transfers.common) if isinstance(file, File)]
@@ -135,6 +139,21 @@ class NamedFiles:
         return names
 
 
+def advise_on_git(plan: CommandPlan) -> str:
+    """Return the options that give items the repository which a local shell finds; nothing if they lack none."""
+    around = (folder / ".git" for folder in Path(plan.directory, ".git").parents)
+    nearest = next(filter(os.path.exists, around), None)
+    if nearest and not plan.project:
+        is_sent = any(file.includes(str(nearest)) for file in plan.transfers.common)
+        return "" if is_sent else shlex.join(["--send", os.path.relpath(nearest)])
+    if nearest and plan.project and not nearest.is_relative_to(plan.project.root):
+        return shlex.join(
+            [f"--project={os.path.relpath(nearest.parent)}", "--include", os.path.relpath(nearest)]
+        )
+    omitted = plan.project.named.list_repositories() if plan.project else []
+    return shlex.join(["--include", os.path.relpath(omitted[0])]) if omitted else ""
+
+
 def drop_named(call: CommandCall) -> CommandCall:
     """Return the call as it was before `NamedFiles.complete`."""
     files = [file for file in call.files if not isinstance(file, NamedFile)]
@@ -163,10 +182,11 @@ def _expand(words: Iterable[str]) -> Iterator[str]:
         yield from filter(os.path.isfile, sorted(glob.iglob(word)))
 
 
-def _expand_in_folders(words: Iterable[str]) -> list[str]:
-    """Only those like `refs/*.txt`. A bare wildcard may be a tool's pattern, or mean the item's own scratch files."""
+def _expand_relative(words: Iterable[str], line: str) -> Iterator[str]:
+    """A quoted wildcard counts only if it has a directory, as in `'refs/*.txt'`."""
+    patterns = list_patterns(line)
     relative = (word for word in words if not os.path.isabs(word) and "\0" not in word)
-    return list(_expand(word for word in relative if os.path.dirname(os.path.normpath(word))))
+    return _expand(word for word in relative if word in patterns or os.path.dirname(os.path.normpath(word)))
 
 
 def _is_hidden(path: str) -> bool:

@@ -18,7 +18,7 @@ from zlb.commands.released_forms import Row, decode_row, encode_row
 from zlb.commands.requirements import ItemNeeds, expand
 from zlb.commands.settings import CommandSettings
 from zlb.commands.submitter.directory_choice import CanReach, DirectoryChoice, RequireDirectory
-from zlb.commands.submitter.named_files import NamedFiles, drop_named
+from zlb.commands.submitter.named_files import NamedFiles, advise_on_git, drop_named
 from zlb.commands.submitter.plan import TEMPORARY, CommandPlan
 from zlb.core.humanize import clip
 from zlb.core.limits import COMMAND_OUTPUT_BYTES_MAX
@@ -145,6 +145,7 @@ class CommandRows:
         )
         shares_variables = not (options.volunteers and self._is_remote)
         function = plan.make_function(settings, shares_variables, self._is_remote)
+        function.git_remedy = advise_on_git(plan) if takes_files else ""
         if self._is_remote:
             from zlb.commands.submitter.home_programs import describe_programs
 

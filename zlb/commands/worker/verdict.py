@@ -2,6 +2,7 @@
 
 import glob
 import os
+import re
 from collections.abc import Sequence
 from copy import copy
 
@@ -20,9 +21,11 @@ from zlb.workspace.notices import notices, report_discarded, result_format
 FAILED_WITHOUT_FILES = (
     "a command has failed in an empty directory: if it needs your files, {}name them in --send"
 )
+_NO_REPOSITORY = re.compile(rb"(?im)not a git repository|\) ?: \.git$|GIT_DISCOVERY_ACROSS_FILESYSTEM")
+"""Git's complaint. Its translations keep one of the last two parts."""
 
 
-def judge(command: PreparedCommand, attempt: CommandAttempt) -> CommandResult:
+def judge(command: PreparedCommand, attempt: CommandAttempt, git_remedy: str) -> CommandResult:
     """Return the result of a success. Raise `CommandNotFound` to pass the item on, and else `CommandFailed`."""
     ending = attempt.ending
     failure = ending.failure
@@ -37,6 +40,8 @@ def judge(command: PreparedCommand, attempt: CommandAttempt) -> CommandResult:
 
     if ending.stderr_ends:
         _report_missed_paths(command, attempt)
+    if git_remedy and _NO_REPOSITORY.search(ending.stderr_ends):
+        failure = f"{failure or 'exit code 0'}, and Git did not find your repository: pass {git_remedy}"
     if exit_code:
         _suggest_sending_files(command, ending.stderr_ends)
     if not failure:

@@ -22,6 +22,10 @@ class NamedPaths:
     def has_ignored(self) -> bool:
         return bool(self._ignored)
 
+    def list_repositories(self) -> list[str]:
+        """Return the absolute paths of the `.git` entries that are left out."""
+        return [self._scan.parts.locate(name) for name in self._scan.omitted if f"/{name}".endswith("/.git")]
+
     def list_ignored(self, paths: Iterable[str], is_wildcard: bool = False) -> list[str]:
         """Return the ignored ones among existing paths, as absolute paths in the project.
 
