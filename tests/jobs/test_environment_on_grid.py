@@ -44,7 +44,7 @@ def lab(tmp_path_factory, environment):
 
 
 @pytest.fixture(autouse=True)
-def _export_secret(monkeypatch):
+def _export_secret(lab, monkeypatch):
     monkeypatch.setenv("UNNAMED", SECRET)
 
 
@@ -68,6 +68,15 @@ def test_commands_get_it_on_the_owners_machine_only(lab):
         OWN,
         COLLEAGUES,
     }
+
+
+def test_a_colleagues_environment_does_not_reach_the_owners_machine(lab):
+    lab.restart_peer("keeper", trusted="worker")
+    try:
+        answer = lab.zlb("worker", "run", "--workdir", "...", PROBE, *ITEMS)
+    finally:
+        lab.restart_peer("keeper")
+    assert "keeper-host:" in answer.out.splitlines()
 
 
 def test_with_volunteers_no_machine_gets_it(lab):

@@ -269,7 +269,7 @@ class EmptyDirectoryIsAnnounced(Documented):
 
 
 class AnotherMachineHasItsOwnEnvironment(Documented):
-    """The programs that items start there see neither the terminal's variables nor its `PATH`."""
+    """The programs that items start there do not see the terminal's `PATH`, nor on an engine its other variables."""
 
     link = "reference/run.md#variables"
 
@@ -280,12 +280,13 @@ class AnotherMachineHasItsOwnEnvironment(Documented):
 
     def do_missing_items(self):
         path = self.terminal.path[-1:] if self.work.package else ()  # the virtual environment follows
-        self.terminal = replace(self.terminal, variables={}, path=path)
+        variables = {} if self.scenario.mode.engine else self.terminal.variables  # all desks are the owner's
+        self.terminal = replace(self.terminal, variables=variables, path=path)
         return super().do_missing_items()
 
 
 class CallThatMissesAVariableFails(Documented):
-    """On another machine, a call that reads one of the program's variables raises an error that names `env`."""
+    """On an engine, a call that reads one of the program's variables raises an error that names `env`."""
 
     link = "reference/calls.md#environment-variables"
 
@@ -418,8 +419,9 @@ class EngineHasItsOwnPackages(Documented):
 
 def _misses_variable(scenario: Scenario) -> bool:
     work = scenario.work
-    is_away = scenario.has_desks or scenario.mode.engine
-    return bool(is_away) and isinstance(work, Map) and work.feature_name.startswith("environment")
+    return (
+        bool(scenario.mode.engine) and isinstance(work, Map) and work.feature_name.startswith("environment")
+    )
 
 
 def _edits_named_input(scenario: Scenario) -> bool:

@@ -76,7 +76,7 @@ class Grid(Executor):
         wait: How many seconds calls wait for peers that are gone: by default 30, and without limit (`math.inf`) in a
             map with a checkpoint. If it is given, they also wait for the first peer.
         env: Environment variables for the workers: a list of names, which get your current values, or a dict, in
-            which `None` unsets one. No others are sent to other machines.
+            which `None` unsets one. Only your own machines get the other variables too.
         project: Start each call in a private copy of a directory, and bring back what it changes there: `True` for the
             working directory, the path of one above it, or a `zlb.Project`. The default is `$ZLB_PROJECT`, which
             `False` overrides (docs/guides/projects.md).

@@ -137,6 +137,16 @@ def test_a_volunteer_gets_large_blobs_directly():
     assert [wire.BlobOffered in map(type, items) for items in program.received.values()] == [True, False]
 
 
+def test_only_the_peers_that_the_driver_names_get_the_variables():
+    program = Program("ann!", "bob!", "eve")
+    owners, *_ = program.scheduler.sessions
+    for number, session in enumerate(program.scheduler.sessions.values(), 1):
+        attempt = CallAttempt(wire.CallBatch(number, 0, (), (), b""), [], SETUP, (), variables=b"TOKEN=1\0")
+        session.send(0, attempt, gets_variables=owners.__eq__)
+    program.step()
+    assert ["TOKEN" in repr(items) for items in program.received.values()] == [True, False, False]
+
+
 def test_a_sample_goes_to_a_trusted_peer_or_ends():
     for names, outcomes in ((["eve", "ann!"], []), (["eve"], [NO_ELIGIBLE_PEER])):
         program = Program(*names)

@@ -25,20 +25,9 @@ THREAD_VARIABLES = (
 """Variables that numerical libraries read: n children with n threads each would only be in each other's way."""
 RESERVED_THREAD_VARIABLES = (*THREAD_VARIABLES, "POLARS_MAX_THREADS")
 """Those that are set for work that names its `cores`. Otherwise polars keeps all cores, which a lone call needs."""
-_IDENTITY = frozenset(
-    (
-        *("HOST", "HOSTNAME", "USER", "LOGNAME", "TMPDIR", "TMP", "TEMP", "XDG_CACHE_HOME"),
-        *(
-            "TERM",
-            "COLORTERM",
-            "DISPLAY",
-            "WAYLAND_DISPLAY",
-            "XAUTHORITY",
-            "XDG_RUNTIME_DIR",
-            "DBUS_SESSION_BUS_ADDRESS",
-            "KRB5CCNAME",
-        ),
-    )
+_IDENTITY = re.compile(
+    r"HOST(NAME)?|USER|LOGNAME|TMP(DIR)?|TEMP|XDG_(CACHE_HOME|RUNTIME_DIR)|(COLOR)?TERM|(WAYLAND_)?DISPLAY"
+    r"|XAUTHORITY|DBUS_SESSION_BUS_ADDRESS|KRB5CCNAME|(SSH|XDG_SESSION|ZLB)_.*"
 )
 """The host, the account and its login session."""
 MACHINE_VARIABLE = re.compile(
@@ -61,7 +50,7 @@ def is_allocated(name: str) -> bool:
 
 def belongs_to_host(name: str) -> bool:
     """Return whether a variable's value on one host would be wrong on another."""
-    return name in _IDENTITY or is_allocated(name) or name.startswith(("SSH_", "XDG_SESSION_", "ZLB_"))
+    return is_allocated(name) or bool(_IDENTITY.fullmatch(name))
 
 
 def describes_machine(name: str) -> bool:

@@ -53,10 +53,8 @@ def make_worker_environment(
     variables[CORES_VARIABLE] = threads
     variables[DEPTH_VARIABLE] = str(depth + 1)
     variables.pop(AT_HOME_VARIABLE, None)  # it was meant for the call that has started this process
-    variables.pop(PROJECT_VARIABLE, None)  # an item that uses zlb is in its copy already
-    variables.pop(INCLUDE_VARIABLE, None)
-    variables.pop(CONDA_VARIABLE, None)
-    variables.pop(STANDBY_VARIABLE, None)
+    for name in PROJECT_VARIABLE, INCLUDE_VARIABLE, CONDA_VARIABLE, STANDBY_VARIABLE:
+        variables.pop(name, None)  # an item that uses zlb is in its copy and its job already
     if python:
         variables["PATH"] = os.pathsep.join([os.path.dirname(python), *os.get_exec_path(inherited)])
     return variables
