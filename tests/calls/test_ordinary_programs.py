@@ -319,6 +319,14 @@ def test_generators_of_a_module_that_only_calls_import_are_watched(kind, tmp_pat
     assert "same random numbers" in str(second) if fails else not isinstance(second, Exception)
 
 
+def test_draws_after_a_seed_do_not_count_from_the_state_before_it(make_program):
+    call = "return config.rng.seed(os.getpid()) if x % 3 == 1 else config.rng.random()"
+    program = make_program("rng = random.Random(1)", "", "0", call=call)
+    with zlb.Grid(1, max_tasks_per_child=3) as grid:
+        results = list(grid.map(program.script.call, range(6), chunksize=1, return_exceptions=True))
+    assert [index for index, result in enumerate(results) if isinstance(result, Exception)] == [3]
+
+
 def test_an_initializer_may_reseed_what_a_module_has_seeded(make_program):
     program = make_program("random.seed(1)", "", "random.random()")
     program.run("prepare = lambda: model.random.seed()")

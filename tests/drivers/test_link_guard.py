@@ -366,3 +366,14 @@ def test_a_node_whose_roles_are_not_wired_cannot_run_on_a_guarded_bus(grid: Grid
     for ask in (peer.neighbours.find_own_role, lambda: peer.neighbours.role_of("anybody")):
         with pytest.raises(AssertionError, match="has no roles"):
             ask()
+
+
+@pytest.mark.parametrize(("role", "is_own"), [(GridRole.SUBMITTER, True), (GridRole.TRACKER, False)])
+def test_two_machines_have_one_owner_only_if_both_certificates_say_so(grid, role, is_own):
+    with (
+        closing(grid.machine("first", GridRole.OWNER, listens=True)) as first,
+        closing(grid.machine("second", role, is_own=is_own)) as second,
+    ):
+        assert not first.guard.has_our_owner(second.me)
+        connect(second, first)
+        assert first.guard.has_our_owner(second.me) == second.guard.has_our_owner(first.me) == is_own

@@ -34,8 +34,10 @@ class Grid:
         self.key = Key(Ed25519PrivateKey.generate())
         self._contexts: list[zmq.Context[Any]] = []
 
-    def certify(self, name: str, role: GridRole, curve: CurveKey, expires_s: int = LATER_S) -> SignedByGrid:
-        return sign_payload(Membership(name, role, curve.public, bytes(32), expires_s), self.key.sign)
+    def certify(
+        self, name: str, role: GridRole, curve: CurveKey, expires_s: int = LATER_S, is_own: bool = False
+    ) -> SignedByGrid:
+        return sign_payload(Membership(name, role, curve.public, bytes(32), expires_s, is_own), self.key.sign)
 
     def machine(
         self,
@@ -44,11 +46,12 @@ class Grid:
         listens: bool = False,
         curve: CurveKey | None = None,
         plain_listen: Endpoint | None = None,
+        is_own: bool = False,
         **more: Any,
     ) -> Bus:
         """A node on a machine of its own, without a certificate if it has no role."""
         curve = curve or new_curve_key()
-        certificate = None if role is None else self.certify(name, role, curve)
+        certificate = None if role is None else self.certify(name, role, curve, is_own=is_own)
         rules = Admission(self.key.public, is_signed, certificate, **more)
         context = zmq.Context[Any]()
         self._contexts.append(context)
