@@ -2,7 +2,7 @@
 
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, wait
 from functools import partial
 from pathlib import Path
@@ -18,6 +18,7 @@ from zlb.drivers.random_names import draw_node_id
 from zlb.drivers.reactor import Reactor, ReactorThread
 from zlb.membership.connections import open_bus
 from zlb.nodes.job_asker import Ask, JobAnswered, JobAsker
+from zlb.wire.capabilities import Capability
 from zlb.wire.job_messages import JobRefused, JobReply
 
 CONNECT_S = 3.0
@@ -123,6 +124,10 @@ class JobPeers:
         neighbours = self._node.neighbours
         routes = self._in_thread(lambda: {node: neighbours.route_of(node) for node in neighbours.linked})
         return {node: route for node, route in routes.items() if not is_relayed(route)}
+
+    def list_lacking(self, capability: Capability, nodes: Iterable[NodeId]) -> list[NodeId]:
+        neighbours = self._node.neighbours
+        return self._in_thread(lambda: [node for node in nodes if not neighbours.supports(node, capability)])
 
     def select_own(self, nodes: Iterable[NodeId]) -> list[NodeId]:
         """Return the peers that belong to the same owner as this machine."""

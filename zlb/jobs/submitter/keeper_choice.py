@@ -20,7 +20,7 @@ from zlb.membership.grid_target import GridTarget
 from zlb.membership.signing_key import own_key
 from zlb.protocols.jobs.choice import Rank, choose_best, explain_refusals, explain_unfit_standby, list_cut_off
 from zlb.protocols.membership.admission import fingerprint_of
-from zlb.wire.capabilities import CURRENT
+from zlb.wire.capabilities import CURRENT, Capability
 from zlb.wire.job_messages import AskToKeep, KeeperOffer
 
 if TYPE_CHECKING:
