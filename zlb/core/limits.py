@@ -326,6 +326,9 @@ MAP_INPUT_BYTES_MAX = 64 << 20
 """No more input is read while the pickled arguments that wait for a slot take this much."""
 WATCHED_READS_MAX = 20_000
 """Read files whose contents a checkpoint compares. Each commit that adds one writes the whole list."""
+WATCHED_FOLDERS_MAX = 2_000
+"""Directories of a project in which a worker sees opens. After each item that writes, an overlay is mounted anew, and
+each watch is set again. All of an account's programs share some 100,000 watches."""
 READ_FILE_BYTES_MAX = 1 << 20
 """An input file up to this size is read at `submit`. A larger one is read while it is sent."""
 SHARED_FILE_BYTES_MIN = 64 << 20

@@ -125,14 +125,14 @@ class OpenWatch(_Inotify):
         self.is_stale = True
         """Whether a directory has gone or moved, so that `set_directories` is needed again."""
 
-    def set_directories(self, paths: Mapping[str, str]) -> None:
+    def set_directories(self, paths: Mapping[str, bytes]) -> None:
         """Take each directory by the prefix that the names of its entries get."""
         self._prefixes = {}
         self.is_stale = False
         for prefix, path in paths.items():
             if sys.platform == "linux" and self._descriptor >= 0:
                 events = IN_OPEN | IN_MOVED_FROM | IN_DELETE
-                watch = self._libc.inotify_add_watch(self._descriptor, os.fsencode(path), events)
+                watch = self._libc.inotify_add_watch(self._descriptor, path, events)
                 self._prefixes[watch] = prefix
                 if watch < 0:  # see `DirectoryWatch.add`
                     self._close()

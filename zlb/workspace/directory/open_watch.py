@@ -3,9 +3,10 @@
 import os
 from collections.abc import Callable
 
+from zlb.core.limits import WATCHED_FOLDERS_MAX
 from zlb.drivers.system.inotify import OpenWatch
 from zlb.workspace.directory.portable_copy import PrivateCopy
-from zlb.workspace.directory.sent_entries import parent_of
+from zlb.workspace.directory.sent_entries import Entries, parent_of
 
 
 class CopyOpens:
@@ -15,24 +16,31 @@ class CopyOpens:
         self._files = files
         self._locate = locate
         self._watch = OpenWatch()
-        self._watched: object = None
-        """The entries and the root for which the watches were set. Each mount of an overlay is another root."""
+        self._common: Entries | None = None
+        self._folders: dict[str, bytes] = {}
+        """The paths of the directories among `_common`, by their prefixes."""
+        self._root: tuple[int, int] | None = None
+        """The directory below which the watches were set. Each mount of an overlay is another one."""
 
     def begin(self) -> None:
         """Forget zlb's own use of the copy, which is now ready for a call."""
-        common = self._files.common
-        root = os.stat(self._files.path)
-        self._watch.take_names()
-        if self._watch.is_stale or self._watched != (common, root.st_dev, root.st_ino):
-            self._watched = common, root.st_dev, root.st_ino
+        if (common := self._files.common) is not self._common:
             folders = {name for name, sent in common.items() if sent.entry.is_directory}
             folders.update([""], map(parent_of, common))
-            self._watch.set_directories({name and f"{name}/": self._locate(name) for name in folders})
+            self._folders = {name and f"{name}/": os.fsencode(self._locate(name)) for name in folders}
+            self._common = common
+            self._root = None
+        status = os.stat(self._files.path)
+        root = status.st_dev, status.st_ino
+        self._watch.take_names()
+        if (self._watch.is_stale or root != self._root) and len(self._folders) <= WATCHED_FOLDERS_MAX:
+            self._watch.set_directories(self._folders)
+            self._root = root
 
     def take(self) -> set[str] | None:
         """Return what was opened since the last call, or None if that is unknown. A directory ends in a slash."""
         names = self._watch.take_names()
-        if names is None:
+        if names is None or self._root is None:
             return None
         return {
             name or "./" for name in names if name in self._files.common or not name or name.endswith("/")
