@@ -1,9 +1,12 @@
 """A checkpoint survives a new Python. `.ci/run` runs the fixed digests on each supported version."""
 
+import importlib
 import runpy
+import sqlite3
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
@@ -13,6 +16,7 @@ import pytest
 
 import zlb
 from zlb.calls.program.submitter import syntax_digests
+from zlb.calls.program.submitter.digests import ValueWalk
 from zlb.calls.program.submitter.syntax_digests import SyntaxWalk
 from zlb.maps.checkpoint import code_versions, foreign_results
 from zlb.search.copies import kernel_parts
@@ -234,3 +238,76 @@ def test_a_kernels_checkpoint_resumes_and_names_python_as_a_possible_cause():
     edited = digest_kernel(f"{text}0")
     assert explain_difference(ours, edited).endswith("a change to the kernel")
     assert explain_difference(theirs, edited).endswith("a change to the kernel, or to the version of Python")
+
+
+def test_an_annotation_in_a_local_class_counts_because_it_may_be_a_field():
+    text = "def VALUE():\n    class Row:\n        size%s = 1"
+    assert digest(load(text % ": int")[1]) != digest(load(text % "")[1])
+
+
+@pytest.mark.parametrize("statement", ["from imported import rate", "import imported as rate"])
+def test_the_walk_follows_a_lazy_import(statement, monkeypatch, tmp_path):
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    keyword = "lazy " if sys.version_info >= (3, 15) else ""
+    digests = set()
+    for rate in 1, 20:
+        Path("imported.py").write_text(f"rate = {rate}")
+        importlib.invalidate_caches()
+        digests.add(digest(load(f"{keyword}{statement}\ndef VALUE(): return rate")[1]))
+        del sys.modules["imported"]
+    assert len(digests) == 2
+
+
+def test_a_result_is_converted_while_its_python_is_still_there(run, monkeypatch):
+    items = [Setting(bytes(20_000)), Setting(bytes(30_000))]  # too large for the journal
+    with monkeypatch.context() as patch:  # as format 2 has digested them
+        patch.setitem(code_versions.WALKS, "syntax", ValueWalk)
+        stored = run(items, str)
+    with closing(sqlite3.connect("c.db")) as db, db:
+        db.execute("""UPDATE versions SET record = replace(record, '["syntax"', '["code on 3.14"')""")
+        db.execute("UPDATE results SET python = NULL")
+    assert run(items, str) == stored
+    monkeypatch.setattr(ValueWalk, "_digest_code", lambda self, code: b"other instructions")
+    assert run(items, str) == stored
+    assert len(list(zlb.read_checkpoint("c.db"))) == 2
+
+
+def test_a_result_that_a_key_has_found_is_not_matched_again(run):
+    with pytest.MonkeyPatch.context() as patch:
+        for module in code_versions, foreign_results:
+            patch.setattr(module, "PYTHON", "3.0")
+        stored = run([[bytes(20_000)], Setting(1)])
+    assert run([[bytes(20_000)], Setting(1), Setting(1)])[:2] == stored
+
+
+def test_an_unedited_source_decides_between_the_versions_of_another_python(run, monkeypatch, tmp_path):
+    def run_edition(factor, choice):
+        Path("edition.py").write_text(f"def scale(n): return n * {factor}")
+        sys.modules.pop("edition", None)
+        importlib.invalidate_caches()
+        return run([1], importlib.import_module("edition").scale, if_changed=choice)
+
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    with another_python():
+        assert run_edition(2, "restart") + run_edition(30, "restart") == [2, 30]
+    assert run_edition(2, "reuse") == [2]
+    del sys.modules["edition"]
+
+
+def test_a_version_without_todays_helper_is_not_the_closest(run):
+    def first(item):
+        return "first"
+
+    def second(item):
+        return stamp(item)
+
+    def third(item):
+        return [stamp(item)]
+
+    run([1], first)
+    stored = run([1], second, if_changed="restart")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(globals(), "RATE", 5)
+        assert run([1], third, if_changed="reuse") == stored

@@ -4,9 +4,11 @@ import importlib
 import os
 import sys
 import time
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import numpy
 import pytest
 
 import zlb
@@ -188,3 +190,30 @@ def test_a_file_that_is_edited_while_the_call_runs_matches_nothing(monkeypatch):
     report()
     ((entry, digest),) = entries.items()
     assert read_source_entry(entry, digest, where="peer") == ("sweep_extra", ("", ""))
+
+
+def test_any_edit_is_refused_if_the_function_reaches_a_value_that_cannot_be_compared(run):
+    source = "ROWS = (row for row in [%d])\ndef f(n): return n or ROWS"
+    run(load(source % 1).f)
+    assert "sweep_model.ROWS cannot be compared" in run(load(source % 1).f)[1]
+    with pytest.raises(zlb.ZlbError, match=r"a change to the file sweep_model\.py"):
+        run(load(source % 2).f)
+
+
+@slow
+def test_in_a_project_a_module_counts_by_its_code_although_workers_open_it():
+    def run(source):
+        with zlb.Grid(1, project=True) as grid:
+            return list(grid.map(load(source).f, [1], checkpoint="c.db"))
+
+    assert run(MODEL) == run(f"# a comment\n{MODEL}") == [2]
+
+
+@pytest.mark.parametrize("setting", ["the options of NumPy or pandas", "the warning filters"])
+def test_a_setting_that_reaches_calls_is_compared(run, setting):
+    run(str)
+    with warnings.catch_warnings(), numpy.printoptions(precision=2 if "options" in setting else 8):
+        if "filters" in setting:
+            warnings.filterwarnings("error", "anything")
+        with pytest.raises(zlb.ZlbError, match=f"a change to {setting}\\. "):
+            run(str)

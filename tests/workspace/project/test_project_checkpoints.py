@@ -10,6 +10,7 @@ import pytest
 import zlb
 from tests.support.commands import zlb_run
 from tests.support.project_trees import write_files
+from zlb.core.limits import WATCHED_FOLDERS_MAX
 
 pytestmark = pytest.mark.slow
 
@@ -120,6 +121,21 @@ def test_any_edit_is_refused_once_an_items_opens_were_not_all_seen():
     write_files({"settings": "y\n", "new": ""})
     assert plan(*line) == "settings"
     assert "after a change to new, settings." in run(*line, "--if-changed", "restart").err
+
+
+def test_a_file_that_an_item_moves_before_it_reads_it_counts():
+    line = "mv $(echo sett)ings moved; cat moved; mv moved $(echo sett)ings; : {}", "a"
+    assert run(*line).out == "x\n"
+    write_files({"settings": "y\n"})
+    assert plan(*line) == "settings"
+
+
+def test_any_edit_is_refused_in_a_project_with_too_many_directories():
+    for number in range(WATCHED_FOLDERS_MAX):
+        os.mkdir(f"data/{number}")
+    run("true", "a")
+    write_files({"settings": "y\n"})
+    assert plan("true", "a") == "settings"
 
 
 def test_no_checkpoint_belongs_to_a_project():
