@@ -201,11 +201,12 @@ def test_any_edit_is_refused_if_the_function_reaches_a_value_that_cannot_be_comp
 
 
 @slow
-def test_in_a_project_a_module_counts_by_its_code_although_workers_open_it():
+def test_in_a_project_a_module_counts_by_its_code_even_if_opens_are_not_seen(monkeypatch):
     def run(source):
         with zlb.Grid(1, project=True) as grid:
             return list(grid.map(load(source).f, [1], checkpoint="c.db"))
 
+    monkeypatch.setattr("zlb.maps.checkpoint.read_files.find_opened", lambda notices: None)
     assert run(MODEL) == run(f"# a comment\n{MODEL}") == [2]
 
 
