@@ -51,6 +51,7 @@ def make_reader():
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.sampled(2)
 def test_no_sequence_of_edits_gives_a_stale_result(run, seed):
     rng = random.Random(seed)
     read = make_reader()
@@ -208,6 +209,7 @@ def test_what_the_initializer_reads_is_watched(has_project, is_warm):
 
 
 @pytest.mark.parametrize("options", [{}, {"version": "1"}, {"detach": True}], ids=str)
+@pytest.mark.sampled(1)
 def test_a_project_watches_what_a_subprocess_reads_and_nothing_else(options):
     def run():
         with zlb.Grid(project=True) as grid:

@@ -218,3 +218,11 @@ def test_a_setting_that_reaches_calls_is_compared(run, setting):
             warnings.filterwarnings("error", "anything")
         with pytest.raises(zlb.ZlbError, match=f"a change to {setting}\\. "):
             run(str)
+
+
+def test_a_variable_that_the_code_hands_to_a_shell_is_compared(run, monkeypatch):
+    model = load("import subprocess\ndef f(n): return subprocess.getoutput('echo $RATE')")
+    run(model.f)
+    monkeypatch.setenv("RATE", "2")
+    with pytest.raises(zlb.ZlbError, match="a change to the environment variable RATE"):
+        run(model.f)

@@ -2,6 +2,7 @@
 
 import logging
 import math
+import os
 import pickle
 import shlex
 from collections.abc import Callable, Generator, Iterator
@@ -307,6 +308,7 @@ class CommandJob:
             self._run.plan.line.is_piped or self._run.plan.line.is_grouped,
         )
         parts = list_code(function, self._options, self._calls.program) | parts
+        parts["the files that a wildcard matches"] = list(map(os.fsencode, self._rows.list_matches()))
         return MapCode(parts, self._calls.program, hooks, project=self._run.plan.project)
 
     def _find_target(self) -> GridTarget:

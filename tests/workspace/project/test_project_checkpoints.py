@@ -3,6 +3,8 @@
 import os
 import subprocess
 import sys
+from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -67,6 +69,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("overlay", ["1", "0"])
+@pytest.mark.sampled(1)
 def test_exactly_the_changes_to_what_items_have_opened_are_refused(overlay, monkeypatch):
     monkeypatch.setenv("ZLB_OVERLAY", overlay)
     names = "conf/rate conf/other v1 v2 refs/one tree/deep/leaf tools/one.csv tools/helper.py notes.md"
@@ -85,6 +88,7 @@ def test_exactly_the_changes_to_what_items_have_opened_are_refused(overlay, monk
 
 
 @pytest.mark.parametrize("overlay", ["1", "0"])
+@pytest.mark.sampled(1)
 def test_opens_are_seen_after_an_earlier_item_has_replaced_a_directory(overlay, monkeypatch):
     monkeypatch.setenv("ZLB_OVERLAY", overlay)
     line = (
@@ -130,12 +134,70 @@ def test_a_file_that_an_item_moves_before_it_reads_it_counts():
     assert plan(*line) == "settings"
 
 
+@pytest.mark.nightly
 def test_any_edit_is_refused_in_a_project_with_too_many_directories():
     for number in range(WATCHED_FOLDERS_MAX):
         os.mkdir(f"data/{number}")
     run("true", "a")
     write_files({"settings": "y\n"})
     assert plan("true", "a") == "settings"
+
+
+@pytest.mark.parametrize("is_detached", [False, True])
+@pytest.mark.sampled(1)
+def test_a_file_in_an_items_directory_repeats_only_that_item(is_detached):
+    write_files({"one/part": "1\n", "one/note": "", "two/part": "2\n"})
+    line = "cat {}/p*", "one two"
+    run(*line, *["--detach"] * is_detached)
+    if is_detached:
+        subprocess.run([sys.executable, "-m", "zlb", "wait"], check=True, timeout=120)
+    write_files({"one/note": "edited", "two/part": "3\n"})
+    assert plan(*line) == ["cat two/p*"]
+    write_files({"one/part2": ""})
+    assert plan(*line) == "one/part2"
+
+
+def test_a_variable_counts_if_an_opened_file_names_it(monkeypatch):
+    write_files({"hidden.sh": "echo $RATE"})
+    line = "sh $(echo hid)den.sh", "a"
+    run(*line)
+    monkeypatch.setenv("RAT", "1")
+    assert plan(*line) == []
+    monkeypatch.setenv("RATE", "1")
+    assert plan(*line) == "the environment variable RATE"
+    assert run(*line, "--if-changed", "restart").out == run(*line).out == "1\n"
+
+
+def test_a_new_match_of_a_sent_wildcard_is_refused_unless_it_is_an_output():
+    def send():
+        options = "--checkpoint", "c.db", "--send", "{}", "--return", "data/{}.out"
+        return zlb_run(*options, "cat {} data/* > data/{}.out", ":::", "settings")
+
+    assert send().code == send().code == 0
+    write_files({"data/c": ""})
+    assert "a change to the files that a wildcard matches" in send().err
+
+
+@pytest.mark.parametrize(
+    "listing", [None, os.listdir, partial(os.system, "ls")], ids=["none", "own", "child"]
+)
+def test_only_a_calls_own_listing_makes_a_new_file_count(listing):
+    def work(name):
+        import colorsys  # noqa: F401 - for which Python lists the project
+
+        return len(Path(name + ".json").read_text()), listing and bool(listing())
+
+    def run_map():
+        with zlb.Grid(1, project=True, requirements=[]) as grid:
+            return list(grid.map(work, ["config"], checkpoint="c.db"))
+
+    write_files({"config.json": "1"})
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(os.getcwd())
+        first = run_map()
+        write_files({"results.json": "1"})
+        with pytest.raises(zlb.ZlbError, match=r"results\.json") if listing else nullcontext():
+            assert run_map() == first
 
 
 def test_no_checkpoint_belongs_to_a_project():
@@ -171,6 +233,7 @@ def test_the_changes_of_the_job_itself_do_not_count(is_detached):
 
 
 @pytest.mark.parametrize("options", [(), ("--detach",), ("--dry-run",)])
+@pytest.mark.sampled(1)
 def test_an_edit_to_a_file_that_no_line_names_is_refused(options):
     line = "cat $(cat {})", "one"
     write_files({"one": "settings"})
@@ -185,6 +248,7 @@ def test_an_edit_to_a_file_that_no_line_names_is_refused(options):
 
 
 @pytest.mark.parametrize("source", [":::: list", "< list"])
+@pytest.mark.sampled(1)
 def test_edits_to_the_list_a_failed_input_and_the_own_log_are_not_refused(source):
     def run_in_shell():
         words = f"--project --checkpoint c.db -k 'grep -v bad data/{{}}' {source}"

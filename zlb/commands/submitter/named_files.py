@@ -68,6 +68,11 @@ class NamedFiles:
         """Without a project: return the paths that all items name, and that no common `--send` brings."""
         return [*self._drop_sent(self._plan.common_inputs), *self._common_matches]
 
+    def list_matches(self) -> list[str]:
+        """Without a project: return the files that the wildcards of all items match, except outputs."""
+        outputs = self._plan.transfers.output_patterns
+        return sorted(path for path in self._common_matches if not matches(place_path(path), outputs))
+
     def list_own(self, item: Item, number: int, call: CommandCall) -> list[str]:
         """Without a project: return the paths that only this item names, and that it neither sends nor returns."""
         words = self._list_words(item, number)

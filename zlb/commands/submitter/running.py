@@ -192,6 +192,9 @@ class CommandRows:
             named = self._locate(self._plan.common_inputs)
         return [*named, *map(_shorten, found.settings + found.data)]
 
+    def list_matches(self) -> list[str]:
+        return self._named_files.list_matches() if self._named_files and not self._plan.project else []
+
     def list_sources(self) -> list[str]:
         return list(map(_shorten, self._plan.script_files.sources))
 

@@ -57,8 +57,8 @@ class BaselineEntry(Struct, frozen=True, gc=False):
 class ItemFiles(NamedTuple):
     """The files of the project that one call's arguments named when its result was computed."""
 
-    digests: Mapping[str, str]
-    """By their names in the project."""
+    digests: Mapping[str, str | None]
+    """By their names in the project. A command's directory ends in a slash, and adds the files that it has opened."""
 
 
 def encode_entry(entry: BaselineEntry) -> str:
@@ -87,6 +87,10 @@ def decode_item_files(records: Iterable[Sequence[str]]) -> ItemFiles | None:
         if record[0] == _ITEM_MARK:
             return ItemFiles(json.loads(record[1]))
     return None
+
+
+def replace_item_files(records: Iterable[Sequence[str]], files: ItemFiles) -> list[Sequence[str]]:
+    return [encode_item_files(files) if record[0] == _ITEM_MARK else record for record in records]
 
 
 class BaselineTable:

@@ -7,7 +7,7 @@ journal is committed with them.
 import logging
 import os
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -17,18 +17,20 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.humanize import escape_controls
 from zlb.core.job_summary import JobSummary
 from zlb.drivers.system.batched_flushes import sync_outputs
+from zlb.maps.checkpoint.baseline_format import decode_item_files, encode_item_files
 from zlb.maps.checkpoint.code_versions import CodeChanged, CurrentCode
 from zlb.maps.checkpoint.foreign_results import ForeignResults
 from zlb.maps.checkpoint.journal_tables import JournalWriter
 from zlb.maps.checkpoint.map_keys import COMMON_FILES, MapCode, MapKeys, Row
 from zlb.maps.checkpoint.own_outputs import omit_own_outputs, select_patterns
-from zlb.maps.checkpoint.read_files import LINK, ReadFiles, list_changed_reads
+from zlb.maps.checkpoint.read_files import LINK, ReadFiles, list_changed_reads, read_table
 from zlb.maps.checkpoint.result_keys import make_rows
 from zlb.maps.checkpoint.saved_deliveries import add_delivery, add_job
 from zlb.maps.checkpoint.store import CheckpointDatabase, StoredRow
 from zlb.maps.checkpoint.stored_outputs import check_output, describe_output
 from zlb.maps.checkpoint.stored_values import load_result
 from zlb.maps.checkpoint.watched_inputs import FILE, describe_files, find_changed_file, is_written_by_calls
+from zlb.maps.checkpoint.watched_sources import list_sources
 from zlb.maps.input_reader import StoredResult
 from zlb.maps.result_writer import FinishedCalls, ResultWriter
 from zlb.workspace.file_patterns import matches
@@ -126,6 +128,14 @@ class MapCheckpoint(MapKeys, ResultWriter):
 
     def _list_changed_reads(self) -> Mapping[str, str]:
         return list_changed_reads(self._store, self.version)
+
+    def _list_opened(self) -> Iterable[str]:
+        """Workers report the variables that the modules of a map read."""
+        if self._project is None:
+            return ()
+        modules = self._project.list_names(list_sources(self.version.sources))
+        names = read_table(self._store, self.version).keys() - modules
+        return [os.path.join(self._project.root, name) for name in names]
 
     def _open_baseline(self) -> ProjectBaseline | None:
         if self._project is None:
@@ -253,7 +263,10 @@ class MapCheckpoint(MapKeys, ResultWriter):
         if name and self._if_changed == "reuse" and not self._store.is_read_only:
             records = describe_files(self._directory, texts)
             if self._project:
-                records.append(self._project.describe_item(texts))
+                files = decode_item_files(stored.inputs)  # which `is_outdated` has found unchanged
+                records.append(
+                    encode_item_files(files) if files else self._project.describe_item(texts, False)
+                )
             self._store.replace_inputs(stored.row, records)
         return bool(name) and self._if_changed == "restart"
 

@@ -2,7 +2,7 @@
 
 import logging
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import dropwhile, filterfalse
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -20,9 +20,10 @@ from zlb.maps.checkpoint.code_versions import (
     CurrentCode,
 )
 from zlb.maps.checkpoint.item_keys import KEY, ItemKeys
+from zlb.maps.checkpoint.named_variables import ALL_VARIABLES, describe_environment, list_named_changes
 from zlb.maps.checkpoint.result_keys import ResultKey
 from zlb.maps.checkpoint.row_keys import RowKeys
-from zlb.maps.checkpoint.watched_inputs import FILE, WatchedInputs
+from zlb.maps.checkpoint.watched_inputs import ENVIRONMENT, FILE, WatchedInputs
 from zlb.maps.input_reader import StoredResult
 from zlb.workspace.inputs.checkpoint_files import note_checkpoint
 
@@ -118,6 +119,8 @@ class MapKeys:
         """The classes of the code that were defined in a function."""
         self._digests: dict[int, RowDigest] = {}
         """Of the calls that have to run, by their number."""
+        self._texts = [] if hooks else list(walk.texts)
+        """The strings in a map's code. A command's variables are among its parts."""
         sources = hooks.sources if hooks else ()
         if hooks:
             walk.texts = dict.fromkeys(hooks.common_inputs)
@@ -152,15 +155,22 @@ class MapKeys:
         count = counts.get(self.version.number)
         changes = inputs.find_changes(self.version.inputs)
         changes.used.extend(FILE + name for name in self._list_changed_reads())
+        if (record := self.version.inputs.get(ALL_VARIABLES)) is not None:
+            named = list_named_changes(record, self._texts, [*self._texts, *self._list_opened()])
+            changes.used.extend({ENVIRONMENT + name for name in named}.difference(changes.used))
         if count and changes.used and if_changed == "error":
             raise CodeChanged(name, changes.used)
         if count and (changes.used or changes.others) and if_changed == "restart":
             log.warning(RESTARTED, name, changes.describe(), f"{count:,}")
             self.version = self._current.restart(self.version, counts)
         inputs.begin_run(self.version.inputs, if_changed == "reuse" or not count, name)
+        self.version.inputs[ALL_VARIABLES] = describe_environment()
 
     def _list_changed_reads(self) -> Mapping[str, str]:
         return {}
+
+    def _list_opened(self) -> Iterable[str]:
+        return ()
 
     def find(self, first: int, rows: Sequence[Row]) -> list[StoredResult | None]:
         """Return the stored result of each row, or None if the call has to run. No rows mean the end of the input."""
@@ -176,7 +186,10 @@ class MapKeys:
             return None
         key = ResultKey.from_digest(digest, self._directory)
         if self._project and digest.texts:
-            key.named_files = [*key.named_files, self._project.describe_item(digest.texts)]
+            key.named_files = [
+                *key.named_files,
+                self._project.describe_item(digest.texts, self._hooks is not None),
+            ]
         return key
 
     def _list_choices(self, number: int, row: Row) -> Sequence[Row]:

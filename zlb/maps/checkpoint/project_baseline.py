@@ -159,9 +159,12 @@ class ProjectState:
             return texts
         return ["" if self.has_file(text) else text for text in texts]
 
-    def describe_item(self, texts: Sequence[str]) -> list[str]:
+    def describe_item(self, texts: Sequence[str], has_own_process: bool) -> list[str]:
         """Return the record to store with the result of a call that has these strings among its arguments."""
-        digests = {name: self.digests[name] for name in self.list_names(texts) if name in self.digests}
+        names = self.list_names(texts)
+        digests: dict[str, str | None] = {name: self.digests[name] for name in names if name in self.digests}
+        if has_own_process:  # so it keeps nothing of these directories for other items
+            digests |= {f"{name}/": None for name in names if os.path.isdir(os.path.join(self.root, name))}
         return encode_item_files(ItemFiles(digests))
 
 

@@ -13,7 +13,13 @@ from collections.abc import Iterable, Mapping
 from zlb.calls.client.map_delivery import Unpacked
 from zlb.calls.program.common.read_reports import find_opened, list_reads
 from zlb.core.limits import WATCHED_READS_MAX
-from zlb.maps.checkpoint.baseline_format import decode_item_files
+from zlb.maps.checkpoint.baseline_format import (
+    BaselineKind,
+    BaselineTable,
+    ItemFiles,
+    decode_item_files,
+    replace_item_files,
+)
 from zlb.maps.checkpoint.code_versions import CodeVersion
 from zlb.maps.checkpoint.result_keys import ResultKey
 from zlb.maps.checkpoint.store import CheckpointDatabase
@@ -65,7 +71,7 @@ class ReadFiles:
                 db.execute("DELETE FROM reads WHERE version = ? AND record != ?", [version.number, LINK])
 
     def note(self, unpacked: Unpacked, keys: Iterable[ResultKey | None]) -> None:
-        """Take a delivery, and the keys of its calls."""
+        """Take a delivery, and the keys of its calls, which this may extend."""
         paths = set(list_reads(unpacked.notices))
         names = find_opened(unpacked.notices)
         if names is None:
@@ -76,13 +82,24 @@ class ReadFiles:
         named = {os.path.abspath(os.path.join(self._directory, text)) for key in known for text in key.texts}
         sent = {file.path for key in known for file in key.files}
         self._pending.update(path for path in paths - named if not _lies_in(path, sent))
-        own = {
-            name for key in known if (files := decode_item_files(key.named_files)) for name in files.digests
-        }
+        own = {name for key in known for name in self._take_own(key, names or ())}
         new = set(names or ()) - own - self._opened
         new = {name for name in new if not _lies_in(os.path.normpath(os.path.join(self._root, name)), sent)}
         self._opened |= new
         self.store_records(dict.fromkeys(new, OPENED))
+
+    def _take_own(self, key: ResultKey, opened: Iterable[str]) -> Iterable[str]:
+        """Return the names that count for one result alone, after adding those that lie in its directories."""
+        files = decode_item_files(key.named_files)
+        digests = dict(files.digests) if files else {}
+        if folders := tuple(name for name in digests if name.endswith("/")):
+            baseline = BaselineTable(self._store, self._version)
+            for name in opened:
+                entry = baseline.find(name) if name.startswith(folders) else None
+                if entry and entry.kind is BaselineKind.ORIGINAL:
+                    digests[name] = entry.digest
+            key.named_files = replace_item_files(key.named_files, ItemFiles(digests))
+        return digests.keys() - folders
 
     def store_records(self, records: Mapping[str, str], replaces: bool = False) -> None:
         if records and not self._store.is_read_only:

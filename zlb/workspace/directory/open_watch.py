@@ -1,20 +1,20 @@
 """Sees which of a project's files are opened in a worker's copy, by any process and in any language."""
 
 import os
-from collections.abc import Callable
+from collections.abc import Iterable
 
 from zlb.core.limits import WATCHED_FOLDERS_MAX
 from zlb.drivers.system.inotify import OpenWatch
-from zlb.workspace.directory.portable_copy import PrivateCopy
+from zlb.workspace.directory.project_copy import ProjectCopy
 from zlb.workspace.directory.sent_entries import Entries, parent_of
 
 
 class CopyOpens:
-    """The watch of one copy. `locate` returns the path of a name in it."""
+    """The watch of one copy."""
 
-    def __init__(self, files: PrivateCopy, locate: Callable[[str], str]) -> None:
-        self._files = files
-        self._locate = locate
+    def __init__(self, copy: ProjectCopy) -> None:
+        self._copy = copy
+        self._files = copy.files
         self._watch = OpenWatch()
         self._common: Entries | None = None
         self._folders: dict[str, bytes] = {}
@@ -27,7 +27,7 @@ class CopyOpens:
         if (common := self._files.common) is not self._common:
             folders = {name for name, sent in common.items() if sent.entry.is_directory}
             folders.update([""], map(parent_of, common))
-            self._folders = {name and f"{name}/": os.fsencode(self._locate(name)) for name in folders}
+            self._folders = {name and f"{name}/": os.fsencode(self._copy.locate(name)) for name in folders}
             self._common = common
             self._root = None
         status = os.stat(self._files.path)
@@ -37,11 +37,13 @@ class CopyOpens:
             self._watch.set_directories(self._folders)
             self._root = root
 
-    def take(self) -> set[str] | None:
-        """Return what was opened since the last call, or None if that is unknown. A directory ends in a slash."""
+    def take(self, ignored: Iterable[str]) -> set[str] | None:
+        """Return what was opened since the last call, except these directories; None if that is unknown.
+
+        The name of a directory ends in a slash.
+        """
         names = self._watch.take_names()
         if names is None or self._root is None:
             return None
-        return {
-            name or "./" for name in names if name in self._files.common or not name or name.endswith("/")
-        }
+        names -= {name and f"{name}/" for name in map(self._copy.find_name, ignored)}
+        return {name or "./" for name in names if name in self._files.common or name in self._folders}

@@ -114,7 +114,7 @@ class WorkDirectory:
     def watch_opens(self) -> CopyOpens | None:
         """From the next `enter` on, see which files of the project are opened."""
         if self.project and self._opens is None:
-            self._opens = CopyOpens(self._files, self.project.locate)
+            self._opens = CopyOpens(self.project)
         return self._opens
 
     def enter(self, sources: Sequence[Source]) -> None:

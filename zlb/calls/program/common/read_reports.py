@@ -8,7 +8,7 @@ import json
 import os
 import sys
 from collections.abc import Collection, Container, Iterable, Iterator, Sized
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from zlb.calls.exchange.installed import is_installed
@@ -22,6 +22,8 @@ READ_REPORT = f"{REPORT_MARK} read "
 """Followed by a path in JSON. No receiver has this address: a checkpoint takes it from the notices of its own map."""
 OPENS_REPORT = f"{REPORT_MARK} opened "
 """Followed by a list of the project's names. A batch that lacks this report may have opened anything."""
+_LISTINGS = frozenset(("os.listdir", "os.scandir"))
+_STARTS = frozenset(("subprocess.Popen", "os.system", "os.posix_spawn", "os.fork"))
 _CODE_SUFFIXES = ".py", ".pyc"
 """`source_reports.py` has these."""
 
@@ -37,12 +39,19 @@ class ReadReporter:
         self._values: Sized | None = None
         """Set while calls run. Its length is the index of the current one."""
         self._reads: set[tuple[int, str]] = set()
+        self._listings: dict[str, bool] = {}
+        """The directories that were listed, and whether only for imports."""
+        self._has_started_process = False
 
         def audit(event: str, arguments: tuple[Any, ...]) -> None:  # a bound method is much slower as a hook
             if event == "open":
                 self._note(arguments[0], arguments[2])
             elif event == "sqlite3.connect":
                 self._note(arguments[0], os.O_RDONLY)
+            elif event in _LISTINGS and isinstance(arguments[0] or "", str | bytes | os.PathLike):
+                self._note_listing(arguments[0] or "", sys._getframe(1).f_globals.get("__name__", ""))
+            elif event in _STARTS:
+                self._has_started_process = True
 
         sys.addaudithook(audit)
 
@@ -63,6 +72,17 @@ class ReadReporter:
         except OSError:  # the working directory is gone, so the call's own attempt fails too
             return
         self._reads.add((len(values), path))
+
+    def _note_listing(self, directory: str | bytes | os.PathLike[str], caller: str) -> None:
+        with suppress(OSError):  # as in `_note`
+            path = os.path.abspath(os.fsdecode(directory))
+            self._listings[path] = self._listings.get(path, True) and "importlib" in caller
+
+    def take_import_listings(self) -> list[str]:
+        """Return the directories that nothing but imports can have listed since the last call."""
+        listings, self._listings = self._listings, {}
+        has_started, self._has_started_process = self._has_started_process, False
+        return [path for path, is_for_import in list(listings.items()) if is_for_import and not has_started]
 
     def end(self, failed: Container[int] = ()) -> set[str]:
         """Return the paths. Leave out the reads of the `failed` calls, whose input the user is expected to repair."""
@@ -94,8 +114,12 @@ class BatchReads:
         finally:
             self._common_paths |= self.audit.end() if self.audit else set()
 
+    def _take_opened(self) -> set[str] | None:
+        ignored = self.audit.take_import_listings() if self.audit else ()
+        return self.opens.take(ignored) if self.opens else None
+
     def note_common(self) -> None:
-        names = self.opens.take() if self.opens else set()
+        names = self._take_opened() if self.opens else set()
         self.common_names = None if names is None or self.common_names is None else self.common_names | names
 
     @contextmanager
@@ -108,7 +132,7 @@ class BatchReads:
         finally:
             for path in sorted(self.audit.end(failed) | self._common_paths) if self.audit else ():
                 notices.add_report(READ_REPORT + json.dumps(path))
-            names = self.opens.take() if self.opens else None
+            names = self._take_opened()
             if names is not None and self.common_names is not None and len(failed) < len(values):
                 notices.add_report(OPENS_REPORT + json.dumps(sorted(names | self.common_names)))
 
