@@ -152,7 +152,7 @@ def run():
 
 
 @pytest.mark.parametrize("key", [None, repr])
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(3)
 def test_reuse_finds_items_of_an_own_class_and_converts_them(run, key):
     items = [Setting(1), 5, Setting(frozenset("ab")), Setting(1)]
     with another_python():

@@ -209,7 +209,7 @@ def test_what_the_initializer_reads_is_watched(has_project, is_warm):
 
 
 @pytest.mark.parametrize("options", [{}, {"version": "1"}, {"detach": True}], ids=str)
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(3)
 def test_a_project_watches_what_a_subprocess_reads_and_nothing_else(options):
     def run():
         with zlb.Grid(project=True) as grid:

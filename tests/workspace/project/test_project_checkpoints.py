@@ -69,7 +69,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("overlay", ["1", "0"])
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(3)
 def test_exactly_the_changes_to_what_items_have_opened_are_refused(overlay, monkeypatch):
     monkeypatch.setenv("ZLB_OVERLAY", overlay)
     names = "conf/rate conf/other v1 v2 refs/one tree/deep/leaf tools/one.csv tools/helper.py notes.md"
@@ -88,7 +88,7 @@ def test_exactly_the_changes_to_what_items_have_opened_are_refused(overlay, monk
 
 
 @pytest.mark.parametrize("overlay", ["1", "0"])
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(3)
 def test_opens_are_seen_after_an_earlier_item_has_replaced_a_directory(overlay, monkeypatch):
     monkeypatch.setenv("ZLB_OVERLAY", overlay)
     line = (
@@ -144,7 +144,7 @@ def test_any_edit_is_refused_in_a_project_with_too_many_directories():
 
 
 @pytest.mark.parametrize("is_detached", [False, True])
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(3)
 def test_a_file_in_an_items_directory_repeats_only_that_item(is_detached):
     write_files({"one/part": "1\n", "one/note": "", "two/part": "2\n"})
     line = "cat {}/p*", "one two"
@@ -233,7 +233,7 @@ def test_the_changes_of_the_job_itself_do_not_count(is_detached):
 
 
 @pytest.mark.parametrize("options", [(), ("--detach",), ("--dry-run",)])
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(3)
 def test_an_edit_to_a_file_that_no_line_names_is_refused(options):
     line = "cat $(cat {})", "one"
     write_files({"one": "settings"})
@@ -248,7 +248,7 @@ def test_an_edit_to_a_file_that_no_line_names_is_refused(options):
 
 
 @pytest.mark.parametrize("source", [":::: list", "< list"])
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(3)
 def test_edits_to_the_list_a_failed_input_and_the_own_log_are_not_refused(source):
     def run_in_shell():
         words = f"--project --checkpoint c.db -k 'grep -v bad data/{{}}' {source}"
