@@ -483,7 +483,7 @@ def test_nothing_is_left_of_a_script_that_is_ended(number):
 
 def test_importing_zlb_loads_nothing_but_its_import_hook():
     script = run_script("""
-        import __future__, gc, sys
+        import gc, sys
         before = set(sys.modules)
         import zlb
         print(sorted(set(sys.modules) - before), "Grid" in dir(zlb))
@@ -507,7 +507,6 @@ def test_importing_zlb_loads_nothing_but_its_import_hook():
         "zlb.calls.program.common.import_hooks",
         "zlb.pickled_names",
         "zlb.version",
-        "zlb.wire.puzzle_support",
     ]
     assert script.communicate(timeout=DEADLINE_S) == (f"{loaded} True\n", "")
 

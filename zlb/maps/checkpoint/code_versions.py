@@ -332,7 +332,7 @@ class CurrentCode:
         raise ZlbError(f'{text}, or pass if_changed="restart"', ExitCode.USAGE)
 
     def _list_unrecorded(self, version: CodeVersion) -> list[str]:
-        """Return what may have been edited unnoticed, if a release before 0.5.0 has stored no sources."""
+        """Return what may have been edited unnoticed, if an early checkpoint has no records of sources."""
         if version.sources or version.forms[-1].is_of_syntax or self._is_vouched:
             return []
         unknown = self.walk.method_parts - version.parts.keys()
