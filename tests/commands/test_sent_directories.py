@@ -23,9 +23,9 @@ def test_the_files_that_a_script_mentions_are_sent_except_to_volunteers(caplog):
         CommandLine("sh main.sh 'the table'", sends=["main.sh", "sent.ini"], returns=["{}.json"])
     )
     call = plan.make_call(("a",), 1)
-    completed = NamedFiles(plan, False, False, False).complete(("a",), 1, call)
+    completed = NamedFiles(plan, False, False).complete(("a",), 1, call)
     assert [file.name for file in completed.files] == ["the table", "lib.sh", "lab.ini"]
-    refused = NamedFiles(plan, True, False, False).complete(("a",), 1, call)
+    refused = NamedFiles(plan, True, False).complete(("a",), 1, call)
     assert refused.problem.endswith("add --send 'the table'") and not refused.files
     assert "a script seems to use lib.sh" in caplog.text
 

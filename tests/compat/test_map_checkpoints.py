@@ -26,6 +26,10 @@ def run(tmp_path):
     return run
 
 
+def choose(if_changed):
+    return 'checkpoint="sweep.db"', f'checkpoint="sweep.db", if_changed="{if_changed}"'
+
+
 def read_results(checkpoint):
     with closing(sqlite3.connect(checkpoint)) as db:
         stored = [pickle.loads(data) for (data,) in db.execute("SELECT pickle FROM results ORDER BY number")]
@@ -35,8 +39,9 @@ def read_results(checkpoint):
 
 def test_results_of_another_python_are_reused_only_on_request(run, tmp_path):
     stored = read_results(shutil.copy(HERE / "releases/aacb65c4-map-python-3.11.db", tmp_path / "sweep.db"))
-    assert "before a change to the function" in run()[1]
-    results, _ = run('checkpoint="sweep.db"', 'checkpoint="sweep.db", if_changed="reuse"')
+    assert "the version of Python, or to " in run()[1]
+    assert "is that of item 11: those of the items " in run(*choose("reuse"))[1]  # it has stored no arguments
+    results, _ = run(*choose("reuse"))
     repeated = [number for number, (new, old) in enumerate(zip(results, stored, strict=True)) if new != old]
     assert repeated == [7, 11, 12, 14]  # the path, and the items with code, have another form on that Python
 
@@ -48,8 +53,8 @@ def test_results_of_format_1_are_found_before_and_after_the_migration(run, tmp_p
     stored = read_results(checkpoint)
     assert "before a change to lab.RATE" in run("lab.RATE = 3", "lab.RATE = 4")[1]
     assert checkpoint.read_bytes() == original  # so the old release can still open it
-    results, warning = run()
-    assert results == stored
-    assert "Config cannot be compared" in warning  # that release took its annotator for an opaque part
-    assert run() == (stored, "")
-    assert run("Another one.", "An edited docstring.") == (stored, "")
+    assert (
+        "Config (which it has not recorded)" in run()[1]
+    )  # that release took its annotator for an opaque part
+    assert run(*choose("reuse")) == (stored, "")
+    assert run()[0] == run("Another one.", "An edited docstring.")[0] == stored

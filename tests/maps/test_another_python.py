@@ -154,7 +154,7 @@ def run():
 @pytest.mark.parametrize("key", [None, repr])
 @pytest.mark.sampled(3)
 def test_reuse_finds_items_of_an_own_class_and_converts_them(run, key):
-    items = [Setting(1), 5, Setting(frozenset("ab")), Setting(1)]
+    items = [Setting(1), 5, Setting(frozenset((3, 4))), Setting(1)]
     with another_python():
         stored = run(items, key=key)
     with pytest.raises(zlb.ZlbError, match="a change to the version of Python, or to the function"):
@@ -184,9 +184,9 @@ def test_a_result_that_cannot_be_told_is_neither_picked_nor_repeated_unasked(run
         if cause == "two results":
             monkeypatch.setattr(Setting, "double", lambda self: 0)
             run(items)
-    with pytest.raises(zlb.ZlbError, match="cannot tell which is that of item 1"):
+    with pytest.raises(zlb.ZlbError, match="is that of item 1: those of the items 1"):
         run(items, if_changed="reuse")
-    repeated = run(items, if_changed="restart")
+    repeated = run(items)
     assert repeated[0] == stored[0] and repeated[1] != stored[1]
     assert run([*items, Setting(bytes(30_000))])[:2] == repeated
 

@@ -6,7 +6,7 @@ accepted gets today's key as an alias.
 """
 
 import pickle
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from functools import cached_property
 
@@ -14,11 +14,13 @@ from zlb.calls.program.common.value_encoder import KEY_BYTES
 from zlb.calls.program.submitter.digests import Cache, RowDigest
 from zlb.calls.program.submitter.syntax_digests import PYTHON, SyntaxArgumentWalk
 from zlb.core.errors import ExitCode, ZlbError
-from zlb.maps.checkpoint.code_versions import CodeChanged, CodeVersion
+from zlb.core.humanize import list_some
+from zlb.maps.checkpoint.code_versions import NAMED_MAX, CodeChanged, CodeVersion
 from zlb.maps.checkpoint.store import CheckpointDatabase, StoredRow
 
 UNKNOWN = b""
-"""The identity of arguments that the journal lacks, or that cannot be loaded."""
+"""The identity of arguments that the journal lacks, that cannot be loaded, that include the contents of files,
+or that have several results."""
 
 
 class ForeignResults:
@@ -56,28 +58,28 @@ class ForeignResults:
         left = self._list_left(identity)
         if not left:
             return None
-        if self._if_changed == "restart":
-            for place in left:
-                self._store.adopt(place, None)
-            self._taken.update(left)
-            return None
-        if identity == UNKNOWN or digest.files or len(set(left.values())) > 1:
-            raise self._refuse(number, len(left))
         if self._if_changed == "error":
             raise CodeChanged(self._store.name, [f"the version of Python, or to the code in item {number}"])
+        if self._if_changed == "restart" or identity == UNKNOWN:
+            for place in left:  # so the next run does not ask again
+                self._store.adopt(place, None)
+            self._taken.update(left)
+            if self._if_changed == "restart":
+                return None
+            raise self._refuse(number, sorted(left.values()))
         place = min(left)
         self._taken.add(place)
         self._store.adopt(place, digest.key + digest.order)
         return self._store.read_row(place, digest.key)
 
-    def _list_left(self, identity: bytes) -> dict[int, bytes]:
-        return {place: key for place, key in self._rows[identity].items() if place not in self._taken}
+    def _list_left(self, identity: bytes) -> dict[int, int]:
+        return {place: number for place, number in self._rows[identity].items() if place not in self._taken}
 
     @cached_property
-    def _rows(self) -> defaultdict[bytes, dict[int, bytes]]:
-        """By the identity of their arguments: the key of each row. Arguments that are all scalars hold no code."""
+    def _rows(self) -> defaultdict[bytes, dict[int, int]]:
+        """By the identity of their arguments: each row's item number. Those that are all scalars hold no code."""
         older = {form.python for form in self._version.forms if not form.is_of_syntax}
-        query = """SELECT id, key FROM results
+        query = """SELECT id, key, number FROM results
             WHERE version = ? AND tag NOT NULL AND length(key) > ? AND coalesce(python, ?) != ?"""
         values = self._version.number, KEY_BYTES, PYTHON if older == {PYTHON} else "", PYTHON
         with self._store.writing() as db:
@@ -85,9 +87,12 @@ class ForeignResults:
             pickles = (
                 dict(db.execute("SELECT key, arguments FROM attempts WHERE cause = ''")) if found else {}
             )
-        rows: defaultdict[bytes, dict[int, bytes]] = defaultdict(dict)
-        for place, key in found:
-            rows[self._identify(pickles.get(key) or b"")][place] = key[:KEY_BYTES]
+        identities = {key[:KEY_BYTES]: self._identify(pickles.get(key) or b"") for _, key, _ in found}
+        key_counts = Counter(identities.values())
+        rows: defaultdict[bytes, dict[int, int]] = defaultdict(dict)
+        for place, key, number in found:
+            identity = identities[key[:KEY_BYTES]]
+            rows[identity if key_counts[identity] == 1 else UNKNOWN][place] = number
         return rows
 
     def _identify(self, arguments: Sequence[object] | bytes) -> bytes:
@@ -96,12 +101,12 @@ class ForeignResults:
             digest = SyntaxArgumentWalk.digest_row([self._key(*row)] if self._key else row, self._cache)
         except Exception:  # noqa: BLE001 - `take` reports it, if it matters
             return UNKNOWN
-        return UNKNOWN if digest.opaque else digest.values
+        return UNKNOWN if digest.opaque or digest.files else digest.values
 
-    def _refuse(self, number: int, count: int) -> ZlbError:
+    def _refuse(self, number: int, stored: Sequence[int]) -> ZlbError:
         return ZlbError(
-            f"{self._store.name} has {count:,} of another Python's results, and cannot tell which is that of item "
-            f"{number}, whose arguments hold your code. Run the map once with that Python, which converts them, "
-            'or pass if_changed="restart" to compute only such items again',
+            f"{self._store.name} cannot tell whether one of another Python's results is that of item {number}: "
+            f"those of the items {list_some(list(map(str, stored)), NAMED_MAX)} cannot be compared. Run the map once "
+            "with that Python, which converts them. If you run it here again, such items are computed anew",
             ExitCode.USAGE,
         )
