@@ -25,7 +25,7 @@ def install(site, text):
 def warns(tmp_path, caplog):
     def compare(records, if_changed="error"):
         caplog.clear()
-        walk = SimpleNamespace(modules=(), texts=(), imports_by_name=False)
+        walk = SimpleNamespace(opaque_parts={}, modules=(), texts=(), imports_by_name=False)
         WatchedInputs(walk, None, "ck", sites=[str(tmp_path)]).begin_run(records, if_changed == "reuse", "ck")
         return "the package apple" in caplog.text
 
