@@ -63,7 +63,7 @@ def test_volunteers_spread_over_reachable_members_and_move_when_one_dies(dead):
     assert parents.total() == 60 and dead not in parents
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_hub_of_many_slots_gets_few_large_leases(monkeypatch):
     monkeypatch.setattr(lease_requests, "PRESENTED_SLOTS_MAX", 8)
     grid, held = invite(9, slots=8, seconds=40), []
