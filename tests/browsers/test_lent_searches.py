@@ -98,7 +98,7 @@ def test_the_lowest_hit_is_found_beside_a_silent_tab(spawn, open_tab, tmp_path):
     lowest = START + 3 * 10**8
     source = PLANTED.replace(f"n % {STEP} == 7", f"n >= {lowest} and n % 10**6 == 0")
     search = LentSearch(spawn, write_kernel(tmp_path, source), "--local=1", "--lowest")
-    open_tab(search.url)
+    open_tab(search.url, per_s=1e6)  # this machine has to repeat what a tab does
     open_tab(search.url, tamper=lambda fields, result: None)
     search.wait()
     assert (search.code, search.hits) == (0, [lowest])

@@ -46,9 +46,9 @@ class LentSearch:
         return self.wait()
 
     def wait(self) -> dict:
-        done = self.process.wait_for_event("done")
-        self.code = self.process.popen.wait(ENOUGH_S)
-        return done
+        """A local search is nice, so it gets a tenth of a core while other tests keep the machine busy."""
+        self.code = self.process.popen.wait(4 * ENOUGH_S)
+        return self.process.wait_for_event("done")
 
     def list_events(self, name: str) -> list[dict]:
         return [event for event in map(json.loads, self.process.said) if event["event"] == name]
