@@ -178,6 +178,21 @@ def test_a_new_match_of_a_sent_wildcard_is_refused_unless_it_is_an_output():
     assert "a change to the files that a wildcard matches" in send().err
 
 
+def test_an_item_runs_again_if_its_own_wildcard_matches_other_files():
+    def send():
+        line = "cat {}/*.txt 2>/dev/null | tr -d '\\n' > {}/all.txt"
+        assert zlb_run("--checkpoint=c.db", "--return={}/all.txt", line, ":::", "one", "two").code == 0
+        return Path("one/all.txt").read_text(), Path("two/all.txt").stat().st_mtime_ns
+
+    write_files({"one/note": "", "two/a.txt": "2"})
+    _, unchanged = send()
+    for files, expected in [({}, ""), ({"one/b.txt": "b"}, "b"), ({"one/c.txt": "c"}, "bc")]:
+        write_files(files)
+        assert send() == (expected, unchanged)
+    os.remove("one/c.txt")
+    assert send() == ("b", unchanged)
+
+
 @pytest.mark.parametrize(
     "listing", [None, os.listdir, partial(os.system, "ls")], ids=["none", "own", "child"]
 )

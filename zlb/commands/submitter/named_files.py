@@ -70,20 +70,38 @@ class NamedFiles:
 
     def list_matches(self) -> list[str]:
         """Without a project: return the files that the wildcards of all items match, except outputs."""
-        outputs = self._plan.transfers.output_patterns
-        return sorted(path for path in self._common_matches if not matches(place_path(path), outputs))
+        return self._drop_outputs(self._common_matches)
+
+    def list_own_matches(self, item: Item, number: int, call: CommandCall) -> list[str] | None:
+        """Like `list_matches`, for the wildcards of one item. Return None if it has none."""
+        wildcards = _select_wildcards(item, self._list_undeclared(item, number, call))
+        if not wildcards:
+            return None
+        return self._drop_outputs(
+            self._drop_sent(self._expand_own(item, number, call, wildcards), call.files)
+        )
 
     def list_own(self, item: Item, number: int, call: CommandCall) -> list[str]:
         """Without a project: return the paths that only this item names, and that it neither sends nor returns."""
-        words = self._list_words(item, number)
+        others = self._list_undeclared(item, number, call)  # usually none, which saves system calls
+        if wildcards := _select_wildcards(item, others):
+            others += self._expand_own(item, number, call, wildcards)
         patterns = call.returns.patterns if call.returns else ()
-        declared = {*patterns, *(file.name for file in call.files if isinstance(file, File))}
-        others = [word for word in words if word not in declared]  # usually none, which saves system calls
-        if wildcards := [word for word in others if word not in item and glob.has_magic(word)]:
-            line = self._plan.find_line(item, call.values) or self._plan.show(item, number)
-            others += _expand_relative(wildcards, line)
         inputs = (path for path in others if not matches(place_path(path), patterns))
         return list(self._drop_sent(inputs, call.files))
+
+    def _list_undeclared(self, item: Item, number: int, call: CommandCall) -> list[str]:
+        patterns = call.returns.patterns if call.returns else ()
+        declared = {*patterns, *(file.name for file in call.files if isinstance(file, File))}
+        return [word for word in self._list_words(item, number) if word not in declared]
+
+    def _expand_own(self, item: Item, number: int, call: CommandCall, wildcards: list[str]) -> Iterator[str]:
+        line = self._plan.find_line(item, call.values) or self._plan.show(item, number)
+        return _expand_relative(wildcards, line)
+
+    def _drop_outputs(self, paths: Iterable[str]) -> list[str]:
+        outputs = self._plan.transfers.output_patterns
+        return sorted(path for path in paths if not matches(place_path(path), outputs))
 
     @cached_property
     def _common_matches(self) -> list[str]:
@@ -180,6 +198,10 @@ def _open(path: str) -> NamedFile:
     file = NamedFile(path, writable=True)
     file.name = place_path(path)
     return file
+
+
+def _select_wildcards(item: Item, words: Iterable[str]) -> list[str]:
+    return [word for word in words if word not in item and glob.has_magic(word)]
 
 
 def _expand(words: Iterable[str]) -> Iterator[str]:

@@ -173,9 +173,15 @@ class CommandRows:
     def list_keys(self, number: int, row: Sequence[Any]) -> list[tuple[Any, ...]]:
         """For the checkpoint."""
         call = drop_named(decode_row(row[0]))
-        return self._plan.list_keys(
-            self.pending[number], number + 1, call, self._options.if_changed == "reuse"
-        )
+        item = self.pending[number]
+        keys = self._plan.list_keys(item, number + 1, call, self._options.if_changed == "reuse")
+        if self._named_files is None or self._plan.project:
+            return keys
+        found = self._named_files.list_own_matches(item, number + 1, call)
+        if found is None:
+            return keys
+        names = list(map(os.fsencode, found))  # strings would be watched as paths
+        return [*((*key, names) for key in keys), *keys]  # earlier releases have stored the latter
 
     def list_own_inputs(self, number: int) -> list[str]:
         """For the checkpoint."""
