@@ -10,7 +10,7 @@ import pytest
 
 from zlb.calls.exchange.command_errors import CommandFailed
 from zlb.calls.program.common.snapshots import read_only_types
-from zlb.commands.line.references import PathFinder, list_script_variables, list_scripts
+from zlb.commands.line.references import PathFinder, list_script_variables, list_scripts, mark_values
 from zlb.commands.released_forms import encode_row
 from zlb.commands.settings import CommandSettings
 from zlb.commands.submitter.directory_choice import DirectoryAccess, DirectoryChoice
@@ -218,7 +218,7 @@ def test_scripts_are_told_from_data_and_outputs(monkeypatch):
     command = CommandPlan(
         CommandLine("nice ./tool data | mine; uv run step.py; perl plain {} | zcat > out.sh")
     ).command
-    assert list(list_scripts(command, os.getcwd())) == ["./tool", "mine", "step.py", "plain"]
+    assert list(list_scripts(mark_values(command), os.getcwd())) == ["./tool", "mine", "step.py", "plain"]
 
 
 @pytest.mark.parametrize(

@@ -153,3 +153,38 @@ def test_only_a_source_makes_a_table_count_as_data():
     write({"s.sh": "join - table.csv", "table.csv": "", "argument.csv": ""})
     found = CommandPlan(CommandLine("bash s.sh argument.csv")).script_files
     assert found.data == [os.path.abspath("table.csv")]
+
+
+@pytest.mark.parametrize(
+    ("words", "edited"),
+    [
+        ((":::", "bash main.sh a"), "main.sh"),
+        ((":::", "./main.sh a"), "lib.sh"),
+        ((":::", "cat lib.txt; echo"), "lib.txt"),
+        ((":::", "make -s"), "lib.txt"),
+        (("{} a", ":::", "bash main.sh"), "lib.sh"),
+        (("bash {}", ":::", "main.sh"), "lib.sh"),
+    ],
+)
+@pytest.mark.slow
+@pytest.mark.sampled(3)
+def test_an_edit_to_what_an_item_runs_is_refused(words, edited):
+    def run(*options):
+        return zlb_run("--local", "--checkpoint", "c.db", *options, *words)
+
+    write({"main.sh": "#!/bin/sh\n. ./lib.sh\n", "lib.sh": "echo 1\n", "lib.txt": "1\n"})
+    write({"Makefile": "all:\n\tcat lib.txt\n"})
+    assert run().out.split() == ["1"]
+    write({"notes.md": ""})
+    assert "came from c.db" in run().err
+    write({edited: "22" if edited == "lib.txt" else "echo 22"})
+    assert f"the file {edited}" in run().err
+    assert run("--if-changed", "restart").out.split() == ["22"]
+
+
+@pytest.mark.slow
+def test_whole_commands_resume_after_their_own_writes():
+    write({"add.sh": "echo $1 >> all.log", "all.log": "", "a.out": ""})
+    words = "--local", "--checkpoint", "c.db", ":::", "sh add.sh a; cp add.sh a.out", "sh add.sh b"
+    zlb_run(*words)
+    assert "2 items came from c.db" in zlb_run(*words).err

@@ -340,10 +340,22 @@ def _list_nested_words(code: str) -> Iterator[_Word]:
             yield word
 
 
-def list_scripts(template: CommandTemplate, directory: str) -> dict[str, str]:
+def runs_a_value(template: CommandTemplate) -> bool:
+    """Return whether a placeholder is the script of an interpreter, as in `python {}`."""
+    words = _list_words(mark_values(template))
+    return any("\0" in word.text and INTERPRETER.fullmatch(os.path.basename(word.after)) for word in words)
+
+
+def join_programs(line: str) -> str:
+    """Return the words of a line that name a program or a module of `-m`."""
+    words = (word for word in _list_words(line) if word.is_command or word.after == "-m")
+    return " ".join(word.text if word.is_command else f"-m {word.text}" for word in words)
+
+
+def list_scripts(line: str, directory: str) -> dict[str, str]:
     """Return the user's own programs that a command runs: the path of each, by the word that names it."""
     scripts = {}
-    for word in _list_words(mark_values(template)):
+    for word in _list_words(line):
         if "\0" in word.text or word.is_written:
             continue
         path = os.path.join(directory, word.text)

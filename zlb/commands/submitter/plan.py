@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Sequence
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zlb.calls.exchange.host_variables import MACHINE_VARIABLE
@@ -28,14 +28,17 @@ from zlb.commands.line.placeholders import (
 )
 from zlb.commands.line.references import (
     fill_word,
+    join_programs,
     join_read_words,
     list_inputs,
+    list_line_inputs,
     list_redirections,
     list_script_variables,
     list_scripts,
     list_variables,
     mark_values,
     read_script,
+    runs_a_value,
 )
 from zlb.commands.line.template import BASH_WORDS, CommandTemplate
 from zlb.commands.older.keys import encode_old_key
@@ -120,6 +123,7 @@ class CommandPlan:
         )
         self._umask = read_umask()
         self._variants: dict[int, _Variant] = {}
+        self._recall_script_files = lru_cache(self._find_script_files)
         self._needed_width = self._find_needed_width()
         self._width = max(self._needed_width, 1) if line.width is None else line.width
         self.command = self._find_variant(self._width).template
@@ -129,7 +133,7 @@ class CommandPlan:
         self.uses_slots = SLOT in self.command.fields + self._tag.fields
         self._check_placeholders()
         self._check()
-        scripts = list_scripts(self.command, self.directory)
+        scripts = list_scripts(mark_values(self.command), self.directory)
         self.script_paths = list(scripts.values())
         self._scripts = {word: hash_file(path, SHA256) for word, path in scripts.items()}
         for word, path in scripts.items():
@@ -196,13 +200,15 @@ class CommandPlan:
     @cached_property
     def script_files(self) -> ScriptFiles:
         """Those that are not among the common files of `--send`."""
+        return self._find_script_files(join_read_words(self.command), *self.script_paths)
+
+    def _find_script_files(self, words: str, *scripts: str) -> ScriptFiles:
         from zlb.commands.submitter.script_files import ScriptFiles, find_script_files
 
         python_path = (os.environ | self._forced).get("PYTHONPATH", "").split(os.pathsep)
         editable = "src", *sys.path  # the usual layout, and the installs in our own environment
         folders = [os.path.join(self.directory, folder) for folder in (*python_path, *editable)]
-        command = f"{join_read_words(self.command)}\n{self.functions}"
-        found = find_script_files(command, self.script_paths, [self.directory, *folders])
+        found = find_script_files(f"{words}\n{self.functions}", scripts, [self.directory, *folders])
         return ScriptFiles(*map(self._drop_sent, found))
 
     def _drop_sent(self, paths: list[str]) -> list[str]:
@@ -266,7 +272,7 @@ class CommandPlan:
         if not (self.project or self.transfers.is_used):
             return ""
         texts = [self.functions]
-        for path in list_scripts(template, self.directory).values():
+        for path in list_scripts(mark_values(template), self.directory).values():
             code = os.fsdecode(read_script(path))
             if is_shell_script(path, code):
                 texts.append(code)
@@ -293,6 +299,20 @@ class CommandPlan:
         variant = self._choose_variant(item)
         values = variant.template.read(item, number)
         return [fill_word(word, values) for word in variant.own_inputs]
+
+    def list_own_code_files(self, item: Item, number: int) -> list[str]:
+        """If an item is a command or a script, return the paths that it and its scripts may read."""
+        line = self.find_line(item, self.find_template(item).read(item, number))
+        if not (line or self._runs_a_value):
+            return []
+        line = line or self.show(item, number)
+        scripts = list_scripts(line, self.directory).values()
+        found = self._recall_script_files(join_programs(line), *scripts)
+        return [*list_line_inputs(line), *scripts, *found.sources, *found.settings, *found.data]
+
+    @cached_property
+    def _runs_a_value(self) -> bool:
+        return runs_a_value(self.command)
 
     def find_own_code(self, item: Item, values: Sequence[str]) -> CommandCode | None:
         """Return None unless the item calls for another script than the function has."""

@@ -188,7 +188,10 @@ class CommandRows:
         item = self.pending[number]
         if self._named_files and not self._plan.project:
             return self._named_files.list_own(item, number + 1, self._plan.make_call(item, number + 1))
-        return self._locate(self._plan.list_own_inputs(item, number + 1))
+        words = self._plan.list_own_inputs(item, number + 1)
+        if not self._plan.project:  # which sees what is opened
+            words += map(_shorten, self._plan.list_own_code_files(item, number + 1))
+        return self._locate(words)
 
     def list_common_inputs(self) -> list[str]:
         found = self._plan.script_files
