@@ -39,18 +39,18 @@ class ForeignResults:
         self._if_changed = if_changed
         self._cache = Cache()
         self._taken: set[int] = set()
-        self.may_exist = any(form.python != PYTHON for form in version.forms)
+        self._may_exist = any(form.python != PYTHON for form in version.forms)
 
     def note_found(self, stored: StoredRow, digest: RowDigest, is_todays_key: bool) -> None:
         """Take a result that was found by a key. If that is of instructions, the next Python could not compute it."""
-        if self.may_exist:
+        if self._may_exist:
             self._taken.add(stored.row)
         if digest.has_code and stored.python != PYTHON and not self._store.is_read_only:
             self._store.adopt(stored.row, None if is_todays_key else digest.key + digest.order)
 
     def take(self, number: int, row: Sequence[object], digest: RowDigest) -> StoredRow | None:
         """Return the result of a call that no key has found. Raise `ZlbError` if the user has to decide."""
-        if not (self.may_exist and digest.has_code and self._rows):
+        if not (self._may_exist and digest.has_code and self._rows):
             return None
         identity = self._identify(row)
         if not self._list_left(identity):
