@@ -78,6 +78,16 @@ def run(request, peers, tmp_path, monkeypatch):
     return run
 
 
+@pytest.mark.sampled(1)
+@pytest.mark.slow
+def test_the_files_of_zlb_itself_are_no_outside_paths(run, monkeypatch):
+    """The clients of files and feeds read the state directory, and `fetch` writes to the cache."""
+    folders = "__import__('zlb.drivers.system.directories', fromlist='_')"
+    write = "(lambda top: top.mkdir(parents=True, exist_ok=True) or (top / 'x').write_text('1'))"
+    lines = [f"{write}({folders}.{name}())" for name in ("default_state_dir", "locate_cache_directory")]
+    assert run(*lines) == ("[True, True]", [])
+
+
 @pytest.mark.sampled(2)
 @pytest.mark.slow
 def test_each_use_is_repeated_at_home_and_the_remedy_makes_it_right(run, monkeypatch):

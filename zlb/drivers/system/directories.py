@@ -22,6 +22,12 @@ def default_state_dir() -> Path:
     return state_directory()
 
 
+def list_own_directories() -> list[str]:
+    """Return those that zlb uses by itself in a call, as for the file server. Each machine has its own."""
+    peers_own = os.environ.get(PEER_STATE_VARIABLE)
+    return [str(path) for path in (default_state_dir(), peers_own, locate_cache_directory()) if path]
+
+
 def state_directory() -> Path:
     """Return the default directory for keys and identities. On Windows it does not roam: they belong to one machine."""
     if sys.platform == "win32":

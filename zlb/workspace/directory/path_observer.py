@@ -21,6 +21,7 @@ from types import FrameType, ModuleType
 from typing import Any, Literal
 
 from zlb.core.limits import OUTSIDE_PATHS_MAX, OUTSIDE_READS_MAX
+from zlb.drivers.system.directories import list_own_directories
 from zlb.workspace.directory.call_files import Writing
 from zlb.workspace.directory.mentions import (
     list_paths_in_error,
@@ -360,7 +361,7 @@ class PathObserver:
     def _is_reported(self, path: str) -> bool:
         if not self._is_outside(path):
             return False
-        if not is_peer_path(path, self._project.rules.peer_paths):
+        if not is_peer_path(path, (*self._project.rules.peer_paths, *list_own_directories())):
             return True
         return self._project.parts.name_of(path) is not None  # the project may lie in a peer path
 
