@@ -35,7 +35,8 @@ def fetch(
         try:
             found = client.stat(path, follow_links=True)
         except OSError as error:
-            error.filename = error.filename and address
+            if error.filename:  # even None would appear in the message
+                error.filename = address
             raise
         key = f"{found.handle.server} {found.handle.number} {found.handle.generation} {found.version} {found.size}"
         name = blake2b(key.encode(), digest_size=16).hexdigest()

@@ -355,6 +355,8 @@ def _report_skipped() -> Iterator[Callable[[Path | str, OSError | None], None]]:
         nonlocal failures
         failures += 1
         why = "a pipe, a device, or a link that leads to no file" if error is None else _explain(error)
+        if error and isinstance(error.filename, bytes):
+            why += " (on the server)"
         click.echo(f"left out {humanize.text(str(path))}: {why}", err=True)
 
     yield on_skip
