@@ -291,7 +291,7 @@ class CurrentCode:
     def _code_parts(self) -> set[str]:
         """The parts that hold some of the user's code, which the two walks digest differently."""
         others = self._list_parts(self._walk_code(ValueWalk, None))
-        return {name for name, digest in self.parts.items() if others.get(name) != digest}
+        return {name for name, digest in self.parts.items() if others.get(name, digest) != digest}
 
     def _name_changes(self, version: CodeVersion, changes: Sequence[str]) -> Sequence[str]:
         code = [part for part in changes if version.is_foreign and part in self._code_parts]
@@ -304,16 +304,20 @@ class CurrentCode:
         """Leave out each version that differs from today's code in all that another does, and in more."""
         if len(stored) == 1:
             return [(stored[0], set())]
-        own = self._code_parts | self.walk.data_parts
         uncompared = self._code_parts if any(version.is_foreign for version in stored) else set()
         differences = [
-            {*parts, *(own - version.parts.keys())} - uncompared
+            {*parts, *(self._list_own(version) - version.parts.keys())} - uncompared
             for version, parts in zip(stored, changes, strict=True)
         ]
         pairs = zip(stored, differences, strict=True)
         return [
             (version, names) for version, names in pairs if not any(others < names for others in differences)
         ]
+
+    def _list_own(self, version: CodeVersion) -> set[str]:
+        """Return today's parts with the user's code or data, by the names that they would have in a version."""
+        walk = self.walk if version.forms[-1].is_of_syntax else self._walk_code(ValueWalk, None)
+        return self._code_parts | walk.data_parts
 
     def _decide_tie(self, closest: Closest, counts: Mapping[int, int], name: str) -> CodeVersion:
         """Return the version that `reuse` continues: the latest, unless another may have today's results as well."""
@@ -341,7 +345,9 @@ class CurrentCode:
         unknown |= describe_sources(partly_compared, {}).keys()
         if WALKS[version.forms[-1].walk] is LegacyWalk:
             legacy = self._walk_code(LegacyWalk, None)
-            unknown |= legacy.opaque_parts.keys() | (self.walk.data_parts - legacy.parts.keys())
+            unknown |= legacy.opaque_parts.keys() | (
+                self._walk_code(ValueWalk, None).data_parts - legacy.parts.keys()
+            )
         return [f"{name} (which it has not recorded)" for name in sorted(unknown)]
 
     def restart(self, former: CodeVersion, counts: Mapping[int, int]) -> CodeVersion:

@@ -116,6 +116,30 @@ def list_bare_names(code: CodeType) -> frozenset[str]:
 
 
 @lru_cache(CODES_MAX)
+def list_fields(code: CodeType, name: str) -> frozenset[tuple[bool, str]] | None:
+    """Return what the code reads as `name.field` or `name["field"]`, each after whether it is a key.
+
+    Return None if it uses the name in any other way.
+    """
+    fields = set()
+    for block in list_blocks(code):
+        for index, step in enumerate(block):
+            names = step.argval if isinstance(step.argval, tuple) else (step.argval,)  # some load two
+            if step.opname == "LOAD_GLOBAL" and step.argval in ("locals", "vars", "eval", "exec"):
+                return None
+            if step.opcode in dis.hasconst or name not in names:
+                continue
+            if step.opname not in ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR"):
+                return None
+            first, second = block[index + 1], block[min(index + 2, len(block) - 1)]
+            is_key = first.opname == "LOAD_CONST" and type(first.argval) is str and second.argrepr == "[]"
+            if not (is_key or first.opname == "LOAD_ATTR"):
+                return None
+            fields.add((is_key, first.argval))
+    return frozenset(fields)
+
+
+@lru_cache(CODES_MAX)
 def list_texts(code: CodeType) -> list[str]:
     """Return the string constants that the code uses."""
     steps = (step for block in list_blocks(code) for step in block)

@@ -9,27 +9,80 @@ import inspect
 import linecache
 import sys
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import MISSING, Field
 from functools import lru_cache
 from hashlib import sha256
 from types import CodeType, FunctionType
-from typing import Any
+from typing import Any, NamedTuple
 
-from zlb.calls.program.submitter.digests import ArgumentWalk, ValueWalk
-from zlb.calls.program.submitter.own_code import CODES_MAX, digest_code
+from zlb.calls.program.common.module_variables import Variable
+from zlb.calls.program.submitter.digests import ArgumentWalk, Cache, Move, ValueWalk
+from zlb.calls.program.submitter.own_code import CODES_MAX, digest_code, list_fields
 
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 _FIELD_OPTIONS = "name", "type", "default", "default_factory", "init", "repr", "hash", "compare", "kw_only"
 _CLASS_OPTIONS = "init", "repr", "eq", "order", "unsafe_hash", "frozen"
+_NAMESPACES = ("argparse", "Namespace"), ("types", "SimpleNamespace")
 
 Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
 Source = tuple[CodeType, list[ast.AST], int]
 """Compiled code, all definitions of its name that begin on its line, and its place among those."""
 
 
+class _ReadFields(NamedTuple):
+    """A dict or namespace of which some code uses only fields that it names."""
+
+    whole: object
+    fields: dict[str, tuple[object, ...]]
+    """By their spelling, such as `.rate`: the value, or nothing if it is missing."""
+
+
 class SyntaxWalk(ValueWalk):
-    """The walk for checkpoints. A dataclass counts by its fields, as each Python writes its methods differently."""
+    """The walk for checkpoints. A dataclass counts by its fields, as each Python writes its methods differently.
+
+    Code that reads `args.rate` does not depend on `args.output`. So each such field is a part, and `args` itself is one
+    only if some code uses it in another way.
+    """
+
+    def __init__(self, cache: Cache | None = None, move: Move | None = None) -> None:
+        super().__init__(cache, move)
+        self._narrowed: dict[tuple[str, str], object] = {}
+        """The variables whose fields are parts, by module and name."""
+        self._reflecting: set[str] = set()
+        """The modules whose variables some code may use without naming them."""
+
+    def has_met(self, variable: Variable) -> bool:
+        value = getattr(sys.modules.get(variable[0]), "__dict__", {}).get(variable[2])
+        is_narrowed = (variable[0], variable[2]) in self._narrowed
+        is_alias = any(value is whole for whole in self._narrowed.values())
+        return is_narrowed or is_alias or super().has_met(variable)
+
+    def _follow_module(self, name: str, value: object, code: CodeType, attributes: Sequence[str]) -> object:
+        value = super()._follow_module(name, value, code, attributes)
+        return _select_fields(value, code, name) or value
+
+    def _add_variable(self, module: str, name: str, value: object) -> None:
+        if type(value) is not _ReadFields:
+            super()._add_variable(module, name, value)
+            return
+        self._narrowed[module, name] = value.whole
+        for spelling, field in value.fields.items():
+            super()._add_variable(module, name + spelling, field)
+        if module in self._reflecting:
+            super()._add_variable(module, name, value.whole)
+
+    def _add_whole_module(self, name: str) -> None:
+        self._reflecting.add(name)
+        for (module, variable), value in self._narrowed.items():
+            if module == name:
+                super()._add_variable(module, variable, value)
+        super()._add_whole_module(name)
+
+    def _encode_object(self, value: Any) -> bytes:
+        if type(value) is _ReadFields:  # in a closure
+            return self._encode_all("fields", list(value.fields.items()))
+        return super()._encode_object(value)
 
     def _digest_code(self, code: CodeType) -> bytes:
         self.has_code = True
@@ -55,6 +108,21 @@ class SyntaxWalk(ValueWalk):
 
 class SyntaxArgumentWalk(ArgumentWalk, SyntaxWalk):
     """The same for `map(version=...)`, where only lambdas and closures count by their code."""
+
+
+def _select_fields(value: Any, code: CodeType, name: str) -> _ReadFields | None:
+    kind = type(value)
+    is_dict = kind is dict
+    if not (is_dict or (kind.__module__, kind.__qualname__) in _NAMESPACES):
+        return None
+    used = list_fields(code, name)
+    if not used or any(is_key != is_dict or (not is_key and hasattr(kind, field)) for is_key, field in used):
+        return None
+    values = value if is_dict else vars(value)
+    fields: dict[str, tuple[object, ...]] = {}
+    for _, field in sorted(used):
+        fields[f"[{field!r}]" if is_dict else f".{field}"] = (values[field],) if field in values else ()
+    return _ReadFields(value, fields)
 
 
 def _is_generated(value: object) -> bool:
