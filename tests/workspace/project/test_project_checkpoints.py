@@ -3,7 +3,7 @@
 import os
 import subprocess
 import sys
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
@@ -213,6 +213,30 @@ def test_only_a_calls_own_listing_makes_a_new_file_count(listing):
         write_files({"results.json": "1"})
         with pytest.raises(zlb.ZlbError, match=r"results\.json") if listing else nullcontext():
             assert run_map() == first
+
+
+@pytest.mark.parametrize("overlay", ["1", "0"])
+@pytest.mark.sampled(2)
+def test_a_file_that_a_call_has_missed_counts_unless_the_call_has_failed(overlay, monkeypatch):
+    def work(name):
+        with suppress(FileNotFoundError):
+            open(f"data/{name}.tried").close()
+        Path(f"data/{name}.made").exists() or Path(f"data/{name}.made").touch()
+        return os.path.exists(f"data/{name}.asked"), os.path.exists(name), Path(f"data/{name}").read_text()
+
+    def run_map():
+        with zlb.Grid(1, project=True, requirements=[]) as grid:
+            return list(grid.map(work, "abc", checkpoint="c.db", return_exceptions=True, chunksize=2))
+
+    monkeypatch.setenv("ZLB_OVERLAY", overlay)
+    assert isinstance(run_map()[2], FileNotFoundError)
+    write_files({"data/c": "3", "data/other.asked": "", "b": ""})
+    assert run_map() == [(False, False, "1\n"), (False, True, "2\n"), (False, False, "3")]
+    for name in "data/a.tried", "data/a.asked", "data/b.asked":
+        write_files({name: ""})
+        with pytest.raises(zlb.ZlbError, match=f"a change to the file {name}\\. "):
+            run_map()
+        os.remove(name)
 
 
 def test_no_checkpoint_belongs_to_a_project():

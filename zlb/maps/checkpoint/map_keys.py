@@ -186,6 +186,7 @@ class MapKeys:
             return None
         key = ResultKey.from_digest(digest, self._directory)
         if self._project and digest.texts:
+            key.texts = list(digest.texts)
             key.named_files = [
                 *key.named_files,
                 self._project.describe_item(digest.texts, self._hooks is not None),

@@ -84,7 +84,9 @@ class ReadFiles:
         self._pending.update(path for path in paths - named if not _lies_in(path, sent))
         own = {name for key in known for name in self._take_own(key, names or ())}
         new = set(names or ()) - own - self._opened
-        new = {name for name in new if not _lies_in(os.path.normpath(os.path.join(self._root, name)), sent)}
+        places = {name: os.path.normpath(os.path.join(self._root, name)) for name in new}
+        missed = {name for name, path in places.items() if path in named and not os.path.lexists(path)}
+        new = {name for name in new - missed if not _lies_in(places[name], sent)}
         self._opened |= new
         self.store_records(dict.fromkeys(new, OPENED))
 

@@ -43,7 +43,7 @@ class ResultKey(Struct, array_like=True):
     named_files: Sequence[Sequence[str]] = ()
     """As `describe_files` has found them."""
     texts: Sequence[str] = ()
-    """The strings among the arguments, to which `named_files` refer. Empty if none names a file."""
+    """The strings among the arguments, to which `named_files` refer. Without a project, empty if none names a file."""
 
     @classmethod
     def from_digest(cls, digest: RowDigest, directory: str) -> ResultKey:
