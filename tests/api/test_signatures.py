@@ -19,6 +19,7 @@ EXPORTED = [f"zlb.{name}" for name in zlb.__all__ if name != "__version__"]
 RETURNED = [
     "zlb.api.pool_results.AsyncResult",
     "zlb.files.filesystem.ZlbFileSystem",
+    "zlb.kernels.function_kernel.FunctionKernel",
     "zlb.maps.result_iterator.Results",
     "zlb.peer.listing.PeerInfo",
     "zlb.search.job.TaskJob",

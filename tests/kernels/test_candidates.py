@@ -213,7 +213,7 @@ def test_a_long_computation_is_named_by_its_arguments(monkeypatch, caplog):
         (text, "str:?d?xff", {}, "annotate the word as bytes"),
         (text, "str:" + "?a" * 10, {}, r"more than 2\*\*63"),
         (text, "str:?d", {}, "must lie within 0:10"),
-        (text, None, {}, "give it a mask, not integers"),
+        (text, None, {}, "give it a mask, not a range"),
         (data, None, {"mask": 1}, "rename that parameter"),
     ],
 )
