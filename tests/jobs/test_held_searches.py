@@ -161,6 +161,19 @@ def test_a_retry_replaces_a_runner_that_hangs(desk, detach, is_cancelled):
             hung.kill()
 
 
+def test_a_corrected_kernel_must_agree_on_the_best_hit(desk, detach):
+    job = detach(
+        HEAD + "    return n * 10 + 0 // (n - 900)\n", "-r:1000", "--best", "--chunk=100"
+    ).out.strip()
+    desk("wait", job, code=6)
+    for result, why in ("n", "has another result"), ("n // 0", "raises ZeroDivisionError"):
+        Path("puzzle.py").write_text(f"{HEAD}    return {result}\n")
+        assert why in desk("retry", job, "--algo=puzzle.py", code=2).err
+    Path("puzzle.py").write_text(HEAD + "    return n * 10\n")
+    desk("retry", job, "--algo=puzzle.py")
+    assert desk("wait", job).integers[-1] == 999
+
+
 def test_a_corrected_kernel_searches_only_the_rest(desk, detach):
     job = detach(SLOW.replace("    return", "    1 // (n - 900)\n    return"), *SLOW_OPTIONS).out.strip()
     failed = desk("wait", job, "--json", code=6)

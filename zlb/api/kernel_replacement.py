@@ -1,6 +1,6 @@
 """Continues a search at the trackers with a kernel that the user supplies: a corrected one, or one for a new keeper."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from zlb.api.catalog.listing import Kind
@@ -11,6 +11,7 @@ from zlb.kernels import Kernel
 from zlb.kernels.copies.versions import explain_unnameable, identify_version
 from zlb.protocols.tracker.commands import FINISHED, NewKernel
 from zlb.protocols.tracker.job_state import State
+from zlb.protocols.tracker.queries import JobLine
 from zlb.search.kernel_order import refuse_order
 from zlb.search.reopening import reopen_search
 from zlb.search.request import SearchRequest
@@ -42,6 +43,7 @@ def retry_with_kernel(search: TrackedHandle, kernel: Kernel, file: str, plan_cal
     params = values.unpack(request.job.params)
     kernel.validate(params, list(request.job.spans))
     refuse_order(kernel, "continue a search at the trackers", request.job.rule)
+    _confirm_best(entry.line, kernel, params)
     if entry.kind is not Kind.HELD_SEARCH:
         new = _describe_installed(request, kernel)
         is_changed = new.version != request.options.kernel_version
@@ -54,6 +56,21 @@ def retry_with_kernel(search: TrackedHandle, kernel: Kernel, file: str, plan_cal
     verify = None if is_default else request.options.call_verify or None
     replace_kernel(request, plan_calls(request, verify), search.connect(), entry.line)
     return True
+
+
+def _confirm_best(line: JobLine, kernel: Kernel, params: Mapping[str, object]) -> None:
+    """Further hits have to beat the best so far, so a kernel with other results would lose its own."""
+    if line.best is None:
+        return
+    n, digest = line.best
+    why = f"{line.job} has its best hit at {n}, for which this kernel"
+    remedy = "so their results cannot be compared: submit a new search"
+    try:
+        found = kernel.checker(params)(n)
+    except Exception as error:
+        raise ValueError(f"{why} raises {error!r}, {remedy}") from error
+    if found != digest:
+        raise ValueError(f"{why} has another result, {remedy}")
 
 
 def _describe_installed(request: SearchRequest, kernel: Kernel) -> NewKernel:
