@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import shlex
 import signal
 
 import pytest
@@ -98,6 +99,8 @@ def test_trackers_keep_the_best_and_the_records(cluster, algo):
     cluster("cancel", best)
     timed = cluster("wait", cluster.submit("--range=0:1000T", "--best", "--deadline=3s"))
     assert timed.code == (0 if timed.integers else 4) and "timeout" in timed.err
+    rest = cluster(*shlex.split(cluster.job(best)["continue"].partition("zlb ")[2]), "--deadline=1s")
+    assert "the lowest digest" in cluster("status", rest.out.strip()).out
     status = cluster.job(best)["best"]
     assert status["digest"] <= before["digest"] and f"best    {status['n']}, " in cluster("status", best).out
     digests = [negated_digest(n) for n in cluster("result", best).integers]

@@ -88,6 +88,8 @@ def _describe_new_job(request: SearchRequest, progress: SearchCheckpoint, hits: 
         ]
     may_repeat = len(progress.hits) >= LOOSE_MAX  # the trackers name no more of those in the ranges
     which = "further hits, and may repeat some" if may_repeat else "only further hits"
+    if request.job.rule.is_ranked:
+        which = "hits that only beat each other"
     return [
         f"a new job reports {which}; {suggest_here('result', job)} prints these",
         f"to continue: {command}",
@@ -114,8 +116,6 @@ def _spell_command(request: SearchRequest, ranges: list[str], hits: int) -> str:
     if request.rolled is not None:
         raise Unspellable("with rolled versions, --range means nonces")
     job = request.job
-    if job.rule.is_ranked:
-        raise Unspellable("a new job would not know the hits that it has to beat")
     words = [*_spell_kernel(request), *(word for text in ranges for word in ("--range", text))]
     words += ["--count", str(job.hits_wanted - hits)] if job.rule is StopRule.COUNT else [f"--{job.rule}"]
     words += _spell_options(request.options, is_held(job.kernel))
@@ -156,6 +156,8 @@ def _spell_hash(params: dict[str, object]) -> list[str]:
     for name, value in params.items():
         flag = "--" + name.replace("_", "-")
         match name, value:
+            case "ranked", _:  # the stop rule implies it
+                pass
             case "digests", list(digests):
                 words += [word for digest in digests for word in ("--digest", digest.hex())]
             case "encoding", str(text) if text.startswith(MASK_MARK):
