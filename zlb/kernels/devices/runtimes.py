@@ -19,7 +19,7 @@ def list_devices(on_skipped: Callable[[str], None]) -> list[DeviceInfo]:
     with_opencl = [info for info, _ in opencl.list_devices(causes.append)]
     for device, obstacle in obstacles.items():
         if all(other.uuid != device.uuid for other in with_opencl):
-            causes.append(f"skipped {device.model}, for which there is no OpenCL driver either: {obstacle}")
+            causes.append(f"cannot use {device.model}: {obstacle}, and no OpenCL driver offers it")
     if not (with_cuda or with_opencl):
         raise DeviceError("; ".join(causes) or opencl.explain_absence())
     for cause in causes:
