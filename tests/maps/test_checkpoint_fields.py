@@ -7,7 +7,15 @@ from types import SimpleNamespace
 import pytest
 
 import zlb
-from zlb.calls.program.submitter.syntax_digests import SyntaxWalk
+from zlb.calls.program.submitter.digests import ValueWalk
+from zlb.calls.program.submitter.syntax_digests import PYTHON, SyntaxWalk
+from zlb.maps.checkpoint.code_versions import CodeVersion, CurrentCode, KeyForm
+
+
+class Summed(dict):
+    def __missing__(self, key):
+        return sum(self.values())
+
 
 FIRST = {"rate": 1, "size": 2, "title": 3}
 NARROW = {
@@ -20,6 +28,9 @@ NARROW = {
     "def make(y): return lambda: y.rate\nf = make(x)": Namespace,
 }
 WIDE = {
+    "def f(): return x['sum']": Summed,
+    "def f(): return g(x, 'rate')\ndef g(a, b): return str(a)": dict,
+    "def f():\n class C: text = str(x)\n return x.rate, C.text": Namespace,
     "def f(): return x.rate, dict(vars(x))": Namespace,
     "def f(): return x.rate, dict(x.__dict__)": Namespace,
     "def f(): return x._get_kwargs()": Namespace,
@@ -72,3 +83,15 @@ def test_a_variable_counts_as_reached_if_a_field_is_read():
     walk = SyntaxWalk()
     walk.add("f", define("def f(): return x['rate']", dict(FIRST)))
     assert walk.has_met(("__main__", "", "x")) and not walk.has_met(("__main__", "", "y"))
+
+
+def test_reuse_prefers_an_earlier_releases_version_with_todays_options(tmp_path):
+    def describe(factor, rate):
+        function = define(f"def f(): return {factor} * x.rate", Namespace(rate=rate))
+        return CurrentCode({"f": function}, None, tmp_path / "c.db")
+
+    first, second = describe(1, rate=2), describe(1, rate=3)
+    whole = first._list_parts(first._walk_code(ValueWalk, None))
+    older = CodeVersion(1, 1, whole, [KeyForm("code on 3.14", python=PYTHON)])
+    latest = CodeVersion(2, 2, second.parts, [second.form])
+    assert describe(10, rate=2).choose_version([latest, older], {1: 1, 2: 1}, "reuse", "c.db") is older

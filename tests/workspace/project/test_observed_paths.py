@@ -80,12 +80,13 @@ def run(request, peers, tmp_path, monkeypatch):
 
 @pytest.mark.sampled(1)
 @pytest.mark.slow
-def test_the_files_of_zlb_itself_are_no_outside_paths(run, monkeypatch):
+def test_the_files_of_zlb_itself_are_no_outside_paths(run):
     """The clients of files and feeds read the state directory, and `fetch` writes to the cache."""
-    folders = "__import__('zlb.drivers.system.directories', fromlist='_')"
-    write = "(lambda top: top.mkdir(parents=True, exist_ok=True) or (top / 'x').write_text('1'))"
-    lines = [f"{write}({folders}.{name}())" for name in ("default_state_dir", "locate_cache_directory")]
-    assert run(*lines) == ("[True, True]", [])
+    names = "ZLB_STATE_DIR", "ZLB_PEER_STATE_DIR", "XDG_CACHE_HOME"
+    write_files({f"../{name}/zlb/a": "1" for name in names})
+    places = {name: os.path.abspath(f"../{name}") for name in names}
+    lines = [f"os.environ.update({name}={top!r}) or open('{top}/zlb/a')" for name, top in places.items()]
+    assert run(*lines) == ("[False, False, False]", [])
 
 
 @pytest.mark.sampled(2)

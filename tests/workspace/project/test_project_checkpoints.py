@@ -12,6 +12,7 @@ import pytest
 import zlb
 from tests.support.commands import zlb_run
 from tests.support.project_trees import write_files
+from zlb.commands.submitter.named_files import NamedFiles
 from zlb.core.limits import WATCHED_FOLDERS_MAX
 
 pytestmark = pytest.mark.slow
@@ -193,6 +194,15 @@ def test_an_item_runs_again_if_its_own_wildcard_matches_other_files():
     assert send() == ("b", unchanged)
 
 
+def test_a_result_without_the_names_of_its_matches_is_found(monkeypatch):
+    """Earlier releases have stored those."""
+    words = "--checkpoint=c.db", "--return={}.out", "cat {}/* > {}.out", ":::", "data"
+    with monkeypatch.context() as patch:
+        patch.setattr(NamedFiles, "list_own_matches", lambda *_: None)
+        zlb_run(*words)
+    assert "came from c.db" in zlb_run(*words).err
+
+
 @pytest.mark.parametrize(
     "listing", [None, os.listdir, partial(os.system, "ls")], ids=["none", "own", "child"]
 )
@@ -226,13 +236,14 @@ def test_a_file_that_a_call_has_missed_counts_unless_the_call_has_failed(overlay
 
     def run_map():
         with zlb.Grid(1, project=True, requirements=[]) as grid:
-            return list(grid.map(work, "abc", checkpoint="c.db", return_exceptions=True, chunksize=2))
+            return list(grid.map(work, "cabd", checkpoint="c.db", return_exceptions=True, chunksize=2))
 
     monkeypatch.setenv("ZLB_OVERLAY", overlay)
-    assert isinstance(run_map()[2], FileNotFoundError)
+    write_files({"data/d": ""})
+    assert isinstance(run_map()[0], FileNotFoundError)
     write_files({"data/c": "3", "data/other.asked": "", "b": ""})
-    assert run_map() == [(False, False, "1\n"), (False, True, "2\n"), (False, False, "3")]
-    for name in "data/a.tried", "data/a.asked", "data/b.asked":
+    assert [(asked, exists) for asked, exists, _ in run_map()] == [(False, name == "b") for name in "cabd"]
+    for name in "data/b.tried", "data/b.asked", "data/d.asked":
         write_files({name: ""})
         with pytest.raises(zlb.ZlbError, match=f"a change to the file {name}\\. "):
             run_map()

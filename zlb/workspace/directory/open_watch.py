@@ -5,6 +5,7 @@ No event shows that a process has looked for a file in vain. That is known only 
 
 import os
 from collections.abc import Iterable
+from itertools import filterfalse
 
 from zlb.core.limits import WATCHED_FOLDERS_MAX
 from zlb.drivers.system.inotify import OpenWatch
@@ -25,19 +26,12 @@ class CopyOpens:
         """The paths of the directories among `_common`, by their prefixes."""
         self._root: tuple[int, int] | None = None
         """The directory below which the watches were set. Each mount of an overlay is another one."""
-        self._missed: set[str] = set()
 
-    def note_missed(self) -> None:
-        """Take the paths that the running call has tried to open or asked for, and that it has not made itself."""
-        for path, opened in list(running.call.opened.items()):
-            if not (opened.is_written or os.path.lexists(path)):
-                self._missed.add(path)
-
-    def take_missed(self) -> set[str]:
-        """Return the names that calls have missed since the last time."""
-        self.note_missed()
-        missed, self._missed = self._missed, set()
-        return {name for name in map(self._copy.find_name, missed) if name and not name.endswith(".pyc")}
+    def list_missed(self) -> set[str]:
+        """Return the names that the batch has tried to open or asked for, and that it has not made itself."""
+        tried = (path for path, opened in list(running.call.opened.items()) if not opened.is_written)
+        names = map(self._copy.find_name, filterfalse(os.path.lexists, tried))
+        return {name for name in names if name and not name.endswith(".pyc")}
 
     def begin(self) -> None:
         """Forget zlb's own use of the copy, which is now ready for a call."""

@@ -191,8 +191,6 @@ class WorkDirectory:
         return own
 
     def _open(self) -> None:
-        if self._opens:
-            self._opens.note_missed()
         running.end_call()
         self._files.open(self._own)
         self.moves.begin(self._files.tree.root, self._files.tree.parents, self._common_rules.spare_tag)

@@ -133,11 +133,8 @@ class BatchReads:
             for path in sorted(self.audit.end(failed) | self._common_paths) if self.audit else ():
                 notices.add_report(READ_REPORT + json.dumps(path))
             names = self._take_opened()
-            missed = self.opens.take_missed() if self.opens else set()
-            if (
-                names is not None and not failed
-            ):  # the user is expected to supply what a failed call has missed
-                names |= missed
+            if self.opens and names is not None and not failed:  # the user will supply a failed call's input
+                names |= self.opens.list_missed()
             if names is not None and self.common_names is not None and len(failed) < len(values):
                 notices.add_report(OPENS_REPORT + json.dumps(sorted(names | self.common_names)))
 

@@ -116,7 +116,7 @@ def _select_fields(value: Any, code: CodeType, name: str) -> _ReadFields | None:
     if not (is_dict or (kind.__module__, kind.__qualname__) in _NAMESPACES):
         return None
     used = list_fields(code, name)
-    if not used or any(is_key != is_dict or (not is_key and hasattr(kind, field)) for is_key, field in used):
+    if not used or any(not is_key and hasattr(kind, field) for is_key, field in used):
         return None
     values = value if is_dict else vars(value)
     fields: dict[str, tuple[object, ...]] = {}
