@@ -231,7 +231,7 @@ def test_a_puzzle_with_one_reading_is_accepted(submit, words):
     ("content", "command"),
     [
         (f"hash,salt\n{A},x7Qp\n", "cut -d, -f1"),
-        (f"hash;salt\n{A};{B}\n", "cut -d';' -f1"),
+        (f"hash;salt\n{A};{B}\n", r"cut -d';' -f1, or tr -s ';' '\\n' if all columns are digests"),
         (f"{A}  a.txt", "cut -d' ' -f1"),
         (f"ann:{A}\n", "cut -d: -f2"),
         (f"123e4567-e89b-12d3-a456-426614174000\t{A}\n", "cut -f2"),
@@ -260,7 +260,8 @@ def test_a_mask_decodes_escapes(mask, sets):
 def test_a_stored_mask_keeps_its_backslash():
     stored = r"?h\x00"
     assert len(read_mask(stored)) == 5
-    assert read_mask(decode_escapes(spell_mask(stored))) == read_mask(stored)
+    assert decode_escapes(spell_mask(stored)) == stored
+    assert decode_escapes("??x5cx00") == "??x5cx00"
 
 
 @pytest.mark.parametrize("goal", [{"digest": A.encode()}, {"digests": [A.encode()]}])

@@ -56,7 +56,7 @@ def read_digest_file(file: Path | IO[bytes], length: int) -> set[bytes]:
         except ValueError as error:
             raise InputError(source, str(error), number) from None
         if len(fields) > 1 and (len(meant) < len(fields) or len(rows) > 1):
-            raise InputError(source, _explain_column(line, meant[0]), number)
+            raise InputError(source, _explain_column(line, meant[0], len(meant) > 1), number)
         if len(digests) > DIGESTS_MAX:
             raise InputError(
                 source, f"more than the limit of {DIGESTS_MAX:,} digests: split the list", number
@@ -70,14 +70,17 @@ def _list_fields(line: str) -> list[str]:
     return _FIELD.findall(_COMMENT.sub("", line))
 
 
-def _explain_column(line: str, digest: str) -> str:
+def _explain_column(line: str, digest: str, has_others: bool = False) -> str:
     """Return the error for a line that has more than this digest."""
     separator = next((sign for sign in "\t;,|:" if sign in line), " ")
     column = line[: line.index(digest)].count(separator) + 1
     delimiter = "" if separator == "\t" else f" -d{shlex.quote(separator)}"
+    command = f"cut{delimiter} -f{column}"
+    if has_others:
+        command += f", or tr -s {shlex.quote(separator)} '\\n' if all columns are digests"
     return (
         "a further column is ambiguous. If it is a salt, search the digests of each salt with that --prefix or "
-        f"--suffix. If not, give one digest in each line, as by cut{delimiter} -f{column}"
+        f"--suffix. If not, give one digest in each line, as by {command}"
     )
 
 

@@ -34,8 +34,9 @@ _SEPARATOR = re.compile(r"(?<!\\),")
 
 
 def decode_escapes(text: str) -> str:
-    """Return a user's mask as a job has it."""
-    return _SET_OR_ESCAPE.sub(lambda found: f"?{found[1].lower()}" if found[1] else found[0], text)
+    """Return a user's mask as a job has it. This reverses `spell_mask`, so a stored search is found again."""
+    decoded = _SET_OR_ESCAPE.sub(lambda found: f"?{found[1].lower()}" if found[1] else found[0], text)
+    return re.sub(r"(\?\?)|\?x5c(?=x[0-9a-fA-F]{2})", lambda found: found[1] or "\\", decoded)
 
 
 def spell_mask(text: str) -> str:
