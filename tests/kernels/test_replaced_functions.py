@@ -9,6 +9,7 @@ import subprocess
 import sys
 
 import cloudpickle
+import numpy
 import pytest
 
 import zlb
@@ -16,6 +17,7 @@ from tests.kernels import text_kernels
 from tests.kernels.text_kernels import draw, list_hits, play
 from tests.modes.kernels import player
 from zlb.calls.sent_kernel import SentKernel
+from zlb.kernels.copies.changed_libraries import find_replaced
 from zlb.search.copies.kernel_snapshots import take_snapshot
 
 pytestmark = pytest.mark.slow
@@ -143,3 +145,12 @@ def test_a_replaced_function_that_the_kernel_does_not_use_costs_no_cores(tmp_pat
     assert (
         list_hits(search, 0, 9) == [] and search.is_mostly_python and "one core" not in str(search.warnings)
     )
+
+
+def test_a_librarys_cython_function_is_not_taken_for_a_substitute():
+    def seeded(n):
+        numpy.random.seed(n)
+        return numpy.random.random()
+
+    seeded(1)
+    assert find_replaced([seeded]) == ""
