@@ -67,7 +67,9 @@ def list_code(function: object, options: Options, program: ProgramTracker) -> di
         "env": program.env.read(),
         "the outputs": set(options.outputs),
         "the numeric settings": select_recorded(settings),
-        "the options of NumPy or pandas": select_display(settings),
+        "the options of NumPy or pandas": [  # no dicts, whose order an older checkpoint would miss
+            (key, sorted(values.items())) for key, values in sorted(select_display(settings).items())
+        ],
         "the warning filters": repr(
             list(dropwhile(lambda one: one[0] != "error", capture_filters()[::-1]))
         ).encode(),
