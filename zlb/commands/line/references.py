@@ -340,6 +340,12 @@ def _list_nested_words(code: str) -> Iterator[_Word]:
             yield word
 
 
+def find_script_on_path(name: str, directory: str) -> str:
+    """Return nothing if the program is missing or compiled."""
+    path = shutil.which(name, path=resolve_search_path(os.environ, directory))
+    return path if path and has_interpreter(path) else ""
+
+
 def runs_a_value(template: CommandTemplate) -> bool:
     """Return whether a placeholder is the script of an interpreter, as in `python {}`."""
     words = _list_words(mark_values(template))
@@ -352,7 +358,9 @@ def join_programs(line: str) -> str:
     return " ".join(word.text if word.is_command else f"-m {word.text}" for word in words)
 
 
-def list_scripts(line: str, directory: str) -> dict[str, str]:
+def list_scripts(
+    line: str, directory: str, find_program: Callable[[str, str], str] = find_script_on_path
+) -> dict[str, str]:
     """Return the user's own programs that a command runs: the path of each, by the word that names it."""
     scripts = {}
     for word in _list_words(line):
@@ -360,8 +368,8 @@ def list_scripts(line: str, directory: str) -> dict[str, str]:
             continue
         path = os.path.join(directory, word.text)
         if word.is_command and "/" not in word.text:
-            path = shutil.which(word.text, path=resolve_search_path(os.environ, directory)) or ""
-            is_program = bool(path) and has_interpreter(path)
+            path = find_program(word.text, directory)
+            is_program = bool(path)
         else:
             is_run = INTERPRETER.fullmatch(os.path.basename(word.after)) or SCRIPT_NAME.fullmatch(path)
             is_program = bool(is_run) or ("/" in word.text and os.access(path, os.X_OK))

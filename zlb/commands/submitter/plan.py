@@ -28,6 +28,7 @@ from zlb.commands.line.placeholders import (
 )
 from zlb.commands.line.references import (
     fill_word,
+    find_script_on_path,
     join_programs,
     join_read_words,
     list_inputs,
@@ -123,6 +124,7 @@ class CommandPlan:
         )
         self._umask = read_umask()
         self._variants: dict[int, _Variant] = {}
+        self._recall_program = lru_cache(find_script_on_path)
         self._recall_script_files = lru_cache(self._find_script_files)
         self._needed_width = self._find_needed_width()
         self._width = max(self._needed_width, 1) if line.width is None else line.width
@@ -306,7 +308,7 @@ class CommandPlan:
         if not (line or self._runs_a_value):
             return []
         line = line or self.show(item, number)
-        scripts = list_scripts(line, self.directory).values()
+        scripts = list_scripts(line, self.directory, self._recall_program).values()
         found = self._recall_script_files(join_programs(line), *scripts)
         return [*list_line_inputs(line), *scripts, *found.sources, *found.settings, *found.data]
 
