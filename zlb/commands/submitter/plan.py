@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Sequence
-from functools import cached_property, lru_cache
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from zlb.calls.exchange.host_variables import MACHINE_VARIABLE
@@ -28,18 +28,14 @@ from zlb.commands.line.placeholders import (
 )
 from zlb.commands.line.references import (
     fill_word,
-    find_script_on_path,
-    join_programs,
     join_read_words,
     list_inputs,
-    list_line_inputs,
     list_redirections,
     list_script_variables,
     list_scripts,
     list_variables,
     mark_values,
     read_script,
-    runs_a_value,
 )
 from zlb.commands.line.template import BASH_WORDS, CommandTemplate
 from zlb.commands.older.keys import encode_old_key
@@ -124,8 +120,6 @@ class CommandPlan:
         )
         self._umask = read_umask()
         self._variants: dict[int, _Variant] = {}
-        self._recall_program = lru_cache(find_script_on_path)
-        self._recall_script_files = lru_cache(self._find_script_files)
         self._needed_width = self._find_needed_width()
         self._width = max(self._needed_width, 1) if line.width is None else line.width
         self.command = self._find_variant(self._width).template
@@ -202,9 +196,10 @@ class CommandPlan:
     @cached_property
     def script_files(self) -> ScriptFiles:
         """Those that are not among the common files of `--send`."""
-        return self._find_script_files(join_read_words(self.command), *self.script_paths)
+        return self.search_scripts(join_read_words(self.command), *self.script_paths)
 
-    def _find_script_files(self, words: str, *scripts: str) -> ScriptFiles:
+    def search_scripts(self, words: str, *scripts: str) -> ScriptFiles:
+        """Return the files that these words of a command, and its scripts, refer to."""
         from zlb.commands.submitter.script_files import ScriptFiles, find_script_files
 
         python_path = (os.environ | self._forced).get("PYTHONPATH", "").split(os.pathsep)
@@ -301,20 +296,6 @@ class CommandPlan:
         variant = self._choose_variant(item)
         values = variant.template.read(item, number)
         return [fill_word(word, values) for word in variant.own_inputs]
-
-    def list_own_code_files(self, item: Item, number: int) -> list[str]:
-        """If an item is a command or a script, return the paths that it and its scripts may read."""
-        line = self.find_line(item, self.find_template(item).read(item, number))
-        if not (line or self._runs_a_value):
-            return []
-        line = line or self.show(item, number)
-        scripts = list_scripts(line, self.directory, self._recall_program).values()
-        found = self._recall_script_files(join_programs(line), *scripts)
-        return [*list_line_inputs(line), *scripts, *found.sources, *found.settings, *found.data]
-
-    @cached_property
-    def _runs_a_value(self) -> bool:
-        return runs_a_value(self.command)
 
     def find_own_code(self, item: Item, values: Sequence[str]) -> CommandCode | None:
         """Return None unless the item calls for another script than the function has."""

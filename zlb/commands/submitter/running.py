@@ -4,6 +4,7 @@ import glob
 import os
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
@@ -18,6 +19,7 @@ from zlb.commands.released_forms import Row, decode_row, encode_row
 from zlb.commands.requirements import ItemNeeds, expand
 from zlb.commands.settings import CommandSettings
 from zlb.commands.submitter.directory_choice import CanReach, DirectoryChoice, RequireDirectory
+from zlb.commands.submitter.item_code import ItemCode
 from zlb.commands.submitter.named_files import NamedFiles, advise_on_git, drop_named
 from zlb.commands.submitter.plan import TEMPORARY, CommandPlan
 from zlb.core.humanize import clip
@@ -190,8 +192,12 @@ class CommandRows:
             return self._named_files.list_own(item, number + 1, self._plan.make_call(item, number + 1))
         words = self._plan.list_own_inputs(item, number + 1)
         if not self._plan.project:  # which sees what is opened
-            words += map(_shorten, self._plan.list_own_code_files(item, number + 1))
+            words += map(_shorten, self._item_code.list_files(item, number + 1))
         return self._locate(words)
+
+    @cached_property
+    def _item_code(self) -> ItemCode:
+        return ItemCode(self._plan)
 
     def list_common_inputs(self) -> list[str]:
         found = self._plan.script_files
