@@ -361,9 +361,14 @@ class PathObserver:
     def _is_reported(self, path: str) -> bool:
         if not self._is_outside(path):
             return False
-        if not is_peer_path(path, (*self._project.rules.peer_paths, *list_own_directories())):
+        if not (is_peer_path(path, self._project.rules.peer_paths) or self._belongs_to_zlb(path)):
             return True
         return self._project.parts.name_of(path) is not None  # the project may lie in a peer path
+
+    def _belongs_to_zlb(self, path: str) -> bool:
+        """The private parents of the copy may lie in zlb's cache too, but stand for the user's directories."""
+        find_original = self._project.find_original
+        return is_peer_path(find_original(path), list(map(find_original, list_own_directories())))
 
     def _is_outside(self, path: str) -> bool:
         if (path + os.sep).startswith(self._ignored) or self._is_in_copy(os.path.dirname(path)):
