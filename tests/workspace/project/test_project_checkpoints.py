@@ -158,6 +158,20 @@ def test_a_file_in_an_items_directory_repeats_only_that_item(is_detached):
     assert plan(*line) == "one/part2"
 
 
+@pytest.mark.parametrize("is_detached", [False, True])
+@pytest.mark.sampled(2)
+def test_an_item_runs_again_if_a_file_of_its_name_appears_beside_an_opened_one(is_detached):
+    write_files({"extra/a.json": "1", "base.json": "0", "step.sh": "cat extra/$1.json || cat base.json"})
+    assert run("sh step.sh", "a b c").out == "100"
+    write_files(dict.fromkeys(["extra/b.json", "extra/d.json", "extra/c.png", "data/c.json", "c.json"], "2"))
+    assert plan("sh step.sh", "a b c d") == ["sh step.sh b", "sh step.sh d"]
+    run("sh step.sh", "a b c d", *["--detach"] * is_detached)
+    if is_detached:
+        subprocess.run([sys.executable, "-m", "zlb", "wait"], check=True, timeout=120)
+    assert plan("sh step.sh", "a b c d") == []
+    assert run("sh step.sh", "a b c d").out == "1202"
+
+
 def test_a_variable_counts_if_an_opened_file_names_it(monkeypatch):
     write_files({"hidden.sh": "echo $RATE"})
     line = "sh $(echo hid)den.sh", "a"

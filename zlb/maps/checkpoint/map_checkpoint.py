@@ -184,6 +184,8 @@ class MapCheckpoint(MapKeys, ResultWriter):
         if not rows:
             self._report_lookups()
             self._check_unused_results()
+            if self._baseline:
+                self._baseline.end_lookups()
         choices = [self._list_choices(number, row) for number, row in enumerate(rows, first)]
         digests = [self._digest(number, choice[0]) for number, choice in enumerate(choices, first)]
         taken = self._store.take([digest.key if digest else None for digest in digests])

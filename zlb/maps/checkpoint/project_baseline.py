@@ -131,7 +131,7 @@ class ProjectState:
         """
         importable = {parent_of(name) for name in self.digests if name.endswith(".py")}
         importable |= {"", *self.list_names([os.curdir])}
-        kinds = {(parent_of(name), splitext(name)[1]) for name in reads if not name.endswith(("/", ".py"))}
+        kinds = _list_kinds(reads)
         for name in names:
             folder = parent_of(name)
             if folder in importable:
@@ -186,6 +186,9 @@ class ProjectBaseline:
         """The files that earlier runs of the job have written or deleted, as they left them."""
         self._overwritten: set[str] = set()
         """Those of them that the user has changed, and that have not made an item run so far."""
+        self._appeared: set[str] = set()
+        """New files beside opened ones of their kind. A script may have looked in vain for one with its item's name,
+        which no event shows. They join the baseline when all items have been looked up."""
         if baseline is None and version.number in store.counts and not accepts:
             log.warning("reusing %s, although it has no record of the project's files to compare", store.name)
         if accepts or baseline is None:
@@ -193,7 +196,14 @@ class ProjectBaseline:
         else:
             changed = state.list_changes(baseline)
             self._overwritten = changed & self._delivered.keys()
-            self._table.update(state.describe_originals(changed - self._overwritten))
+            added = {name for name in changed if baseline.get(name, NO_FILE) == NO_FILE and parent_of(name)}
+            kinds = _list_kinds(read_table(store, version)) if added else set()
+            self._appeared = {name for name in added if (parent_of(name), splitext(name)[1]) in kinds}
+            self._table.update(state.describe_originals(changed - self._overwritten - self._appeared))
+        self._appeared_stems = set(map(_find_stem, self._appeared))
+
+    def end_lookups(self) -> None:
+        self._table.update(self._state.describe_originals(self._appeared))
 
     def _begin_baseline(self) -> None:
         digests = self._state.digests
@@ -210,6 +220,8 @@ class ProjectBaseline:
         files = decode_item_files(stored.inputs)
         if files is None:
             return False
+        if self._appeared and not self._appeared_stems.isdisjoint(map(_find_stem, texts)):
+            return True
         names = self._state.list_names(texts) | files.digests.keys()
         suspects = [
             name
@@ -253,6 +265,15 @@ class ProjectBaseline:
 
     def note_delivery(self, written: Written, outputs: Sequence[StoredOutput]) -> None:
         note_own_changes(self._table, self._state.root, self._state.directory, written, outputs)
+
+
+def _list_kinds(opened: Iterable[str]) -> set[tuple[str, str]]:
+    """Return the directories and suffixes of the data files among these names."""
+    return {(parent_of(name), splitext(name)[1]) for name in opened if not name.endswith(("/", ".py"))}
+
+
+def _find_stem(path: str) -> str:
+    return splitext(os.path.basename(path))[0]
 
 
 def _select_delivered(baseline: Mapping[str, BaselineEntry] | None) -> dict[str, BaselineEntry]:
