@@ -66,6 +66,11 @@ FEATURES = {
     "large table": Feature(
         "helper.TABLE[:2]", "import helper\nhelper.TABLE[0] = 7", "TABLE = [EDITION] * 250_000"
     ),
+    "fields": Feature(
+        "ARGS.rate + CONFIG['size']",
+        "from helper import ARGS, CONFIG\nARGS.rate += 1",
+        "from argparse import Namespace\nARGS = Namespace(rate=EDITION)\nCONFIG = {'size': EDITION}",
+    ),
     "eval": Feature(
         "cut()", "from helper import cut", "CUT = EDITION\n\n\ndef cut():\n    return eval('CUT')"
     ),
