@@ -191,7 +191,7 @@ class CommandRows:
         if self._named_files and not self._plan.project:
             return self._named_files.list_own(item, number + 1, self._plan.make_call(item, number + 1))
         words = self._plan.list_own_inputs(item, number + 1)
-        if not self._plan.project:  # which sees what is opened
+        if self._plan.may_use_directory:  # in a project, zlb sees what is opened
             words += map(_shorten, self._item_code.list_files(item, number + 1))
         return self._locate(words)
 

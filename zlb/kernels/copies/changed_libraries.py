@@ -67,9 +67,8 @@ def _is_substitute(value: Any, module: str, name: str) -> bool:
     value = getattr(value, "__func__", value)
     if type(value) is FunctionType:
         return value.__globals__.get("__name__") in sys.modules and not _is_installed(value.__globals__)
-    is_cython = type(value).__module__.startswith(
-        "_cython_"
-    )  # a module without a file, shared by all libraries
+    # The type of all Cython functions lies in one module without a file, which is no library's.
+    is_cython = type(value).__module__.startswith("_cython_")
     home = value.__module__ if is_cython or isinstance(value, type) else type(value).__module__
     return home == "unittest.mock" or (home in sys.modules and not _is_installed(vars(sys.modules[home])))
 

@@ -345,9 +345,8 @@ class CurrentCode:
         unknown |= describe_sources(partly_compared, {}).keys()
         if WALKS[version.forms[-1].walk] is LegacyWalk:
             legacy = self._walk_code(LegacyWalk, None)
-            unknown |= legacy.opaque_parts.keys() | (
-                self._walk_code(ValueWalk, None).data_parts - legacy.parts.keys()
-            )
+            variables = self._walk_code(ValueWalk, None).data_parts  # whole ones, not their fields
+            unknown |= legacy.opaque_parts.keys() | (variables - legacy.parts.keys())
         return [f"{name} (which it has not recorded)" for name in sorted(unknown)]
 
     def restart(self, former: CodeVersion, counts: Mapping[int, int]) -> CodeVersion:
