@@ -14,7 +14,7 @@ import pytest
 
 import zlb
 from tests.support.grid_machines import GridMachines
-from tests.support.processes import ENOUGH_S, _run, spawning, start_peer
+from tests.support.processes import BEGUN_S, ENOUGH_S, _run, spawning, start_peer
 from tests.support.waiting import wait_until
 from zlb.calls.packing.volunteer_setup import WITHHELD
 from zlb.commands.command_call import CommandCode
@@ -220,7 +220,7 @@ def test_verified_calls_take_futures_time_out_and_can_be_cancelled(open_grid, tm
         assert checked.submit(sum, checked.submit(np.ones, 10_000)).result() == 10_000
         for variant in (grid, checked):
             checked.submit(hang, tmp_path / "hung", 0).result()  # a worker's first call imports this module
-            error = variant.options(timeout=1).submit(hang, tmp_path / "hung").exception()
+            error = variant.options(timeout=BEGUN_S).submit(hang, tmp_path / "hung").exception()
             assert type(error) is TimeoutError and "in hang" in str(error.__cause__.__cause__)
         future = checked.submit(hang_the_second_time, tmp_path / "run")
         wait_until((tmp_path / "run2").exists)

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
+from tests.support.processes import BEGUN_S
 from zlb import Grid
 from zlb.calls.engines import connection, engine_size
 from zlb.calls.engines.adapters import Cluster
@@ -224,7 +225,7 @@ def test_commands_keep_their_limits_and_files(cluster, tmp_path):
     result = call("run", *ENGINE, "-j1", "-k", alone, ":::", *"12345678")
     assert (result.exit_code, result.stdout.split()) == (0, list("12345678"))
 
-    result = call("run", *ENGINE, "--timeout=1s", "echo begun; sleep {}", ":::", "999")
+    result = call("run", *ENGINE, f"--timeout={BEGUN_S}", "echo begun; sleep {}", ":::", "999")
     assert (result.exit_code, result.stdout) == (6, "begun\n")
     assert "killed by --timeout" in result.stderr
 

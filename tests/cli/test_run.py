@@ -13,6 +13,7 @@ import psutil
 import pytest
 
 from tests.support.nodes import RunningNode
+from tests.support.processes import BEGUN_S
 from tests.support.skips import needs_programs
 
 DEADLINE_S = 60
@@ -87,7 +88,7 @@ def test_failures_are_listed_and_only_they_run_again():
 @slow
 def test_retries_count_all_tries_of_failures_and_timeouts():
     command = "echo {} >> log; case {} in fail) exit 1;; hang) echo so far; sleep 600;; esac"
-    out, err = run("--retries", "2", "--timeout", "2", command, ":::", "good", "fail", "hang", code=6)
+    out, err = run("--retries", "2", f"--timeout={BEGUN_S}", command, ":::", "good", "fail", "hang", code=6)
     assert sorted(Path("log").read_text().split()) == ["fail", "fail", "good", "hang", "hang"]
     assert "killed by --timeout" in err and out == "so far\n"
 

@@ -10,6 +10,7 @@ import pytest
 
 import zlb
 from tests.support.commands import zlb_run
+from tests.support.processes import BEGUN_S
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -20,7 +21,7 @@ COMMAND = "--workdir", ".", "bash {} >log 2>&1; touch continued", ":::", "script
 
 def test_a_timeout_lets_traps_run():
     Path("script").write_text(SCRIPT)
-    ended = zlb_run("--local", "--timeout", "2", *COMMAND)
+    ended = zlb_run("--local", f"--timeout={BEGUN_S}", *COMMAND)
     assert ended.code == 6
     assert Path("cleaned").exists() and not Path("continued").exists()
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import zlb
-from tests.support.processes import start_peer
+from tests.support.processes import BEGUN_S, start_peer
 from tests.support.waiting import wait_until
 from zlb.drivers.system.directories import default_state_dir
 from zlb.jobs.control import start_child_runner
@@ -165,7 +165,7 @@ def test_wait_and_retry_name_an_input_that_the_user_has_changed_since(desk):
 
 
 def test_wait_delivers_the_files_of_every_attempt_even_after_a_timeout(desk):
-    options = "--detach", "--retries=2", "--timeout=3", "--checkpoint=c.db", "--return", "log"
+    options = "--detach", "--retries=2", f"--timeout={BEGUN_S}", "--checkpoint=c.db", "--return", "log"
     command = f"echo {{}} >>log; mkdir {Path.cwd()}/tried || sleep 600; false"
     desk("run", *options, command, ":::", "a")
     desk("wait", code=6)

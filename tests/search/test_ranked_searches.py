@@ -8,7 +8,7 @@ import signal
 import pytest
 
 import zlb
-from tests.support.processes import read_hint
+from tests.support.processes import BEGUN_S, read_hint
 from tests.support.rankings import list_records
 from tests.support.waiting import wait_until
 
@@ -58,7 +58,7 @@ def test_a_checkpoint_of_records_grows_only_upwards(tmp_path):
 
 
 def test_an_interrupted_search_names_its_best_and_continues_from_it(submit, zlb):
-    first = submit("--best", "--range=0:1000T", "--timeout=0.5s")
+    first = submit("--best", "--range=0:1000T", f"--timeout={BEGUN_S}")
     assert first.code == 0 and f"best so far: {first.integers[-1]}, with the digest 00" in first.err
     (command,) = read_hint(first.err)
     assert zlb(*command).integers[0] == first.integers[-1]
@@ -67,7 +67,7 @@ def test_an_interrupted_search_names_its_best_and_continues_from_it(submit, zlb)
 def test_the_command_that_continues_a_kernel_refuses_an_edit_to_its_globals(submit, zlb, tmp_path):
     source = "import zlb\nLIMIT = 200\n@zlb.kernel\ndef low(n):\n    return n if n < LIMIT else 0\n"
     (tmp_path / "low.py").write_text(source)
-    first = submit(f"--algo={tmp_path / 'low.py'}", "--best", "--range=0:2**62", "--timeout=1s")
+    first = submit(f"--algo={tmp_path / 'low.py'}", "--best", "--range=0:2**62", f"--timeout={BEGUN_S}")
     (tmp_path / "low.py").write_text(source.replace("200", "20000"))
     second = zlb(*read_hint(first.err)[0])
     assert second.code == 2 and "LIMIT" in second.err

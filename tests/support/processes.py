@@ -31,6 +31,8 @@ from zlb.protocols.search.coordinator.waits import SLOW
 
 ENOUGH_S = 60
 """Far longer than anything here takes: a test that waits so long has failed."""
+BEGUN_S = 8
+"""A time limit for work that never ends, but must have begun. Starting it counts, and is slow on a busy machine."""
 LOOK_S = 0.03
 """Between two looks at another process."""
 LOOP_FALLBACK = re.compile(r" loop for .*; using \w+")

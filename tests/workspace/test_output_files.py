@@ -13,6 +13,7 @@ import pytest
 
 import zlb
 from tests.support.nodes import RunningNode
+from tests.support.processes import BEGUN_S
 from tests.support.waiting import wait_until
 from zlb.calls.program.submitter import program_tracker
 from zlb.maps.map_calls import MapCalls
@@ -260,13 +261,14 @@ def test_a_failed_command_returns_its_files_and_replaces_only_those_of_failures(
     assert Path("log").read_text() == "done\n" and not caplog.messages
 
 
-def test_a_command_that_times_out_returns_its_log(grid):
+def test_a_command_that_times_out_returns_its_log():
     def hang():
         add_line("waiting")
         time.sleep(600)
 
-    commands = with_options(grid, outputs=("log",), keeps_failed_outputs=True, timeout=2)
-    assert isinstance(commands.submit(hang).exception(), TimeoutError)
+    with zlb.Grid(1, initializer=read_all) as grid:  # which imports this module before the time counts
+        commands = with_options(grid, outputs=("log",), keeps_failed_outputs=True, timeout=BEGUN_S)
+        assert isinstance(commands.submit(hang).exception(), TimeoutError)
     assert read_all() == {"log": "waiting\n"}
 
 

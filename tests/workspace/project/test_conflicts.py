@@ -12,6 +12,7 @@ import pytest
 import zlb
 from tests.support.commands import zlb_run
 from tests.support.deliveries import deliver, run_item
+from tests.support.processes import BEGUN_S
 from tests.support.project_trees import write_files
 from zlb.workspace.project import project_files
 
@@ -227,7 +228,8 @@ def test_a_file_that_a_stopped_item_has_moved_in_is_kept(is_named, tmp_path, cop
     write_files({"../inbox/day/a.dat": "only\n", "list": str(tmp_path / "inbox/day/a.dat")})
     os.utime("../inbox/day/a.dat", (time.time() - 60,) * 2)
     move = f"find {tmp_path}/inbox -type f | xargs mv -t ." if is_named else "xargs mv -t . < list"
-    end = zlb_run("--project", "--timeout", "1", f"{move}; mv settings renamed; sleep 60; : {{}}", ":::", "a")
+    command = f"{move}; mv settings renamed; sleep 600; : {{}}"
+    end = zlb_run("--project", f"--timeout={BEGUN_S}", command, ":::", "a")
     assert end.code == 6
     assert [path.name for path in tmp_path.glob("state/stopped/*/*")] == ["a.dat"]
     assert bool(list(tmp_path.glob("inbox.zlb-kept-*/a.dat"))) == is_named
