@@ -8,16 +8,18 @@ import subprocess
 import time
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 import zlb
 from zlb.calls.client.map_delivery import Unpacked
-from zlb.calls.program.common.read_reports import READ_REPORT
+from zlb.calls.program.common.read_reports import READ_REPORT, BatchReads, find_opened
 from zlb.maps.checkpoint.code_versions import CodeVersion
 from zlb.maps.checkpoint.read_files import ReadFiles
 from zlb.maps.checkpoint.result_keys import InputFile, ResultKey
 from zlb.maps.checkpoint.store import CheckpointDatabase
+from zlb.workspace.notices import notices
 
 pytestmark = pytest.mark.slow
 
@@ -226,3 +228,12 @@ def test_a_project_watches_what_a_subprocess_reads_and_nothing_else(options):
     write("data/a.csv", "2")
     with pytest.raises(zlb.ZlbError, match=r"a change to the file data/a\.csv\. "):
         run()
+
+
+@pytest.mark.parametrize(("failed", "names"), [((), ["missed", "opened"]), ((0,), ["opened"])])
+def test_a_batch_with_a_failed_call_reports_no_missed_files(failed, names):
+    reads = BatchReads()
+    reads.opens = Mock(**{"take.return_value": {"opened"}, "list_missed.side_effect": lambda: {"missed"}})
+    with reads.around_calls([None, None], failed):
+        pass
+    assert find_opened(notices.take()) == names
