@@ -109,14 +109,14 @@ def test_a_member_gives_up_its_public_port_only_to_its_own_peer(tmp_path):
     def run(chosen):
         if chosen.listen == options.listen:
             raise EndpointInUse("in use", chosen.listen)
-        started.append(chosen.is_additional)
+        started.append(chosen.listen)
 
     with pytest.raises(EndpointInUse):
         run_beside_others(options, run)
     with NodeEntry(tmp_path, "peer") as first:
         first.publish(f"tcp://{'A' * 43}@127.0.0.1:1")
         run_beside_others(options, run)
-    assert started == [True]
+    assert started == ["tcp://127.0.0.1:*"]
 
 
 @pytest.mark.parametrize("is_own", [True, False])

@@ -107,6 +107,11 @@ def list_running(state_dir: Path, group: str = "") -> list[RunningNode]:
     return [node for node in map(_read_node, paths) if node is not None]
 
 
+def list_with_named(state_dir: Path) -> list[RunningNode]:
+    """Return what `list_running` does, and then the peers that listen where their user has chosen."""
+    return list_running(state_dir) + list_running(state_dir, NAMED_ONLY)
+
+
 def wait_for_running(state_dir: Path, patience_s: float = START_S) -> list[RunningNode]:
     """Return the nodes that listen, after those that are starting have begun to listen or have ended."""
     deadline = time.monotonic() + patience_s

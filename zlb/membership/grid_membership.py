@@ -14,6 +14,7 @@ from zlb.core.errors import ExitCode, ZlbError
 from zlb.core.ids import Endpoint, NodeId
 from zlb.core.limits import ADDRESSES_KEPT_MAX
 from zlb.drivers.dns import list_own_addresses, resolve_now, show_own
+from zlb.drivers.running_nodes import list_with_named, select_peers
 from zlb.drivers.system.directories import default_state_dir
 from zlb.drivers.system.durable_files import sync_folder
 from zlb.drivers.system.host_name import read_host_name
@@ -45,16 +46,26 @@ class GridMembership(Struct, frozen=True):
         return self.record.grid.hex()
 
     @property
+    def own_peer(self) -> Endpoint:
+        """Where this machine's recorded peer listens; or, if that one has ended, another that still runs."""
+        recorded = Endpoint(self.record.local)
+        running = self._list_running_peers() if recorded else ()
+        return recorded if recorded in running or not running else running[0]
+
+    def _list_running_peers(self) -> tuple[Endpoint, ...]:
+        return select_peers([node for node in list_with_named(self.state_dir) if node.grid == self.id])
+
+    @property
     def peers(self) -> tuple[Endpoint, ...]:
         """Where the peers of this machine and of the owner listen."""
-        return tuple(Endpoint(one) for one in (self.record.local, *self.record.peers) if one)
+        return tuple(Endpoint(one) for one in (self.own_peer, *self.record.peers) if one)
 
     @property
     def job_peers(self) -> tuple[Endpoint, ...]:
         """Where jobs of this machine may run: all peers, or its own if it may not submit to the grid."""
         if permits(self.role, Operation.SUBMIT):
             return self.peers
-        return (Endpoint(self.record.local),) if self.record.local else ()
+        return (self.own_peer,) if self.record.local else ()
 
     @property
     def role(self) -> GridRole:
@@ -106,8 +117,14 @@ class GridMembership(Struct, frozen=True):
         return keys | dict.fromkeys(list_own_addresses(), self.curve.public)
 
     def note_peer(self, listen: Endpoint) -> Endpoint:
-        """Have the commands of this machine find the peer that listens there. Return how they dial it."""
+        """Have the commands of this machine find the peer that listens there. Return how they dial it.
+
+        While another peer has the public endpoint, this is an additional one, and nothing is recorded.
+        """
         local = Endpoint(endpoints.with_host(listen, "127.0.0.1"))
+        public = self.record.listen and endpoints.with_host(self.record.listen, "127.0.0.1")
+        if public in (endpoints.shown(other) for other in self._list_running_peers() if other != local):
+            return local
 
         def change(record: GridRecord) -> None:
             record.local = local

@@ -14,7 +14,7 @@ from zlb.core import endpoints
 from zlb.core.ids import Endpoint
 from zlb.drivers.curve import find_local_secret, use_keys
 from zlb.drivers.random_names import draw_node_id
-from zlb.drivers.running_nodes import NAMED_ONLY, RunningNode, list_running
+from zlb.drivers.running_nodes import RunningNode, list_with_named
 from zlb.membership.grid_membership import find_grid
 from zlb.membership.keyed_call import REFUSED, call_peers
 from zlb.membership.machine_checks import Finding
@@ -28,7 +28,7 @@ ANSWER_S = 5
 
 
 def list_own_peers(state_dir: Path) -> list[RunningNode]:
-    nodes = list_running(state_dir) + list_running(state_dir, NAMED_ONLY)
+    nodes = list_with_named(state_dir)
     return [node for node in nodes if node.kind == "peer"]
 
 

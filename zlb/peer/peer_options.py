@@ -55,8 +55,6 @@ class PeerOptions:
     labels: tuple[str, ...] = ()
     finds_local_nodes: bool = False
     """Whether it links with the running peers and trackers of its state directory."""
-    is_additional: bool = False
-    """Whether another peer of this member has the public endpoint, and stays the one that commands dial."""
     hash_on: HashChoice | None = None
     """The devices on which it hashes; None for the CPU alone."""
     limits: PeerLimits = field(default=NO_LIMITS, compare=False)

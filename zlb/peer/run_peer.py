@@ -313,9 +313,7 @@ def _record_trackers(reactor: Reactor, options: PeerOptions) -> None:
 
 def _note_peer(options: PeerOptions, listen: Endpoint) -> Endpoint:
     """Return how the commands of this machine dial a peer that listens there."""
-    if options.grid is None or options.is_additional:
-        return listen
-    return options.grid.note_peer(listen)
+    return options.grid.note_peer(listen) if options.grid else listen
 
 
 def _link_local_nodes(reactor: Reactor, options: PeerOptions, state: State) -> AbstractContextManager[None]:

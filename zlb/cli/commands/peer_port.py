@@ -46,7 +46,7 @@ def run_beside_others(options: PeerOptions, run: Callable[[PeerOptions], None]) 
     log.warning(
         "another peer of this machine listens on %s, so this one is an additional peer", options.listen
     )
-    return run(replace(options, listen=ANY_LOOPBACK_PORT, is_additional=True))
+    return run(replace(options, listen=ANY_LOOPBACK_PORT))
 
 
 def _has_peer_at(state_dir: Path, listen: Endpoint) -> bool:
