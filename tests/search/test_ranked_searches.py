@@ -70,7 +70,7 @@ def test_the_command_that_continues_a_kernel_refuses_an_edit_to_its_globals(subm
     first = submit(f"--algo={tmp_path / 'low.py'}", "--best", "--range=0:2**62", f"--timeout={BEGUN_S}")
     (tmp_path / "low.py").write_text(source.replace("200", "20000"))
     second = zlb(*read_hint(first.err)[0])
-    assert second.code == 2 and "LIMIT" in second.err
+    assert second.code == 2 and "a change to LIMIT" in second.err
 
 
 @pytest.mark.parametrize(

@@ -35,6 +35,8 @@ _registered: dict[str, Kernel] = {}
 _versions: dict[str, str] = {}
 """By name: that of each user's kernel when it was first asked for, before a search could change its globals."""
 _finding_version = threading.Lock()
+FILE_MODULE = "__kernel_file__"
+"""The `__name__` of a kernel's file. No worker can import that, so its code travels by value, and runs once."""
 OWN = {
     **dict.fromkeys(HASHES, "zlb.kernels.hashes.kernel"),
     "sleep": "zlb.kernels.dummy",

@@ -12,11 +12,9 @@ from typing import cast
 import click
 
 from zlb.core import humanize
-from zlb.kernels import OWN, Kernel, kernel_names
+from zlb.kernels import FILE_MODULE, OWN, Kernel, kernel_names
 from zlb.kernels.failures import describe_error
 
-MODULE = "__kernel_file__"
-"""The file's `__name__`. No worker can import that, so its code travels by value as a script's does, and runs once."""
 _FILE_AND_NAME = re.compile(r"(?P<file>.+\.py)(?::(?P<name>[^/\\:]*))?", re.IGNORECASE | re.DOTALL)
 
 
@@ -57,7 +55,7 @@ def _compile_file(path: Path, shown: str) -> CodeType:
 
 def _run_file(code: CodeType, path: Path, shown: str) -> ModuleType:
     """What the file prints goes to stderr, because stdout is for hits."""
-    module = sys.modules[MODULE] = ModuleType(MODULE)
+    module = sys.modules[FILE_MODULE] = ModuleType(FILE_MODULE)
     module.__file__ = str(path)
     _add_to_path(path.resolve().parent)
     arguments = sys.argv
@@ -90,7 +88,7 @@ def _choose_kernel(module: ModuleType, wanted: str | None, shown: str) -> Kernel
         raise click.UsageError(f"{shown} has no kernel: put @zlb.kernel above a function at its top level")
     if wanted is not None:
         raise click.UsageError(f"{shown} has no kernel named {wanted!r}; its kernels: {', '.join(kernels)}")
-    defined_here = {name: kernel for name, kernel in kernels.items() if kernel.__module__ == MODULE}
+    defined_here = {name: kernel for name, kernel in kernels.items() if kernel.__module__ == FILE_MODULE}
     candidates = defined_here or kernels
     first, kernel = next(iter(candidates.items()))
     if any(other is not kernel for other in candidates.values()):

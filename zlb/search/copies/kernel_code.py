@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 from zlb.core.humanize import list_some
+from zlb.kernels import FILE_MODULE
 
 NAMED_MAX = 5
 UNKNOWN = ""
@@ -37,6 +38,10 @@ class KernelCode(NamedTuple):
         return {name: digest for name, digest in self.parts.items() if name not in written}
 
 
+def _show_parts(names: Collection[str]) -> str:
+    return list_some(sorted(name.removeprefix(f"{FILE_MODULE}.") for name in names), NAMED_MAX)
+
+
 def explain_difference(saved: Mapping[str, str], current: Mapping[str, str]) -> str:
     """Return why saved progress may not hold for the current kernel; empty if it does."""
     names = (saved.keys() | current.keys()) - {PYTHON_PART}
@@ -48,7 +53,7 @@ def explain_difference(saved: Mapping[str, str], current: Mapping[str, str]) -> 
     if changed := edited or unmatched - unknown:
         is_same_python = PYTHON_PART in saved and saved[PYTHON_PART] == current.get(PYTHON_PART)
         other_cause = "" if is_same_python else f", or to {PYTHON_PART}"
-        return f"it was written before a change to {list_some(sorted(changed), NAMED_MAX)}{other_cause}"
+        return f"it was written before a change to {_show_parts(changed)}{other_cause}"
     if unknown:
-        return f"zlb cannot compare {list_some(sorted(unknown), NAMED_MAX)} with the run that wrote it"
+        return f"zlb cannot compare {_show_parts(unknown)} with the run that wrote it"
     return ""
