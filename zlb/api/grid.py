@@ -460,7 +460,8 @@ class Grid(Executor):
         An option that is not given keeps its value.
 
         Args:
-            timeout: The time limit of each call, in seconds.
+            timeout: The time limit of each call, in seconds. It includes the worker's imports, except those of an
+              `initializer`.
             retries: How often a call is run again after its process has died. The default is 2.
             priority: From 0 to 9, by default 5. Calls with a higher one start first.
             memory: The bytes that a call reserves, and may use beyond what its process already has.
