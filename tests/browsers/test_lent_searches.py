@@ -120,6 +120,8 @@ def test_a_checkpoint_keeps_the_work_and_the_share_of_tabs(spawn, submit, open_t
         search = LentSearch(spawn, *options)
         visit = open_tab(search.url)
         wait_until(lambda visit=visit: visit.tab.credit)
+        while int(search.process.wait_for_event("hit")["n"]) < START + 10**6:  # the first slices are tiny
+            pass
         search.check_planted(search.interrupt())
     resumed = submit(*options, f"--range={START}:{2 * START}", "--timeout=0.1s")
     assert "browsers did" in resumed.err

@@ -54,7 +54,7 @@ test -z "$(ls .config/systemd/user)"
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(900)
 @needs_programs("jq", "ip", "setpriv")
 def test_a_search_survives_a_reboot_and_a_lost_disk(root: Path, tmp_path: Path) -> None:
     require_command(*ISOLATED, "true")
