@@ -448,6 +448,7 @@ def test_a_hung_worker_is_replaced_and_its_slice_repeated_elsewhere(peers, scrip
     """It stops at an integer, after it has returned other slices."""
     answer = script(f"""
         import signal, zlb.sent.slice_machines
+        import zlb.sent.kernel_calls  # first, or a slice of 2 s on a busy machine would count as a long integer
         zlb.sent.slice_machines.OVERDUE_S_MIN = 2
         HUNG = {str(peers.home.parent / uuid.uuid4().hex)!r}
 
