@@ -325,7 +325,8 @@ def _warn_of_unsaved(ctx: click.Context) -> None:
 def _warn_of_running_peer(grid: GridMembership) -> None:
     from zlb.membership.open_ports import find_listening
 
-    if grid.own_peer and find_listening([grid.own_peer], PROBE_S):
+    own_peer = grid.own_peer
+    if own_peer and find_listening([own_peer], PROBE_S):
         log.warning("the options are saved, but the peer that is running keeps its own until you restart it")
 
 
