@@ -53,7 +53,7 @@ from zlb.store.digests import installation
 from zlb.version import __version__
 from zlb.workspace.directory.running_call import RunningBatch, running
 from zlb.workspace.directory.stray_files import StrayFiles
-from zlb.workspace.notices import notices, result_format
+from zlb.workspace.notices import DISCARDED_TOPIC, notices, result_format
 
 if TYPE_CHECKING:
     from zlb.workspace.directory.work_directory import WorkDirectory
@@ -432,6 +432,8 @@ class WorkerLoop:
                 if self._program.observer and not results.errors:
                     self._program.observer.refuse_missed_files()
         except OSError as error:
+            if results.errors and self._keeps_failed_outputs():  # its own error stays
+                notices.add(f"a failed item's files are not returned: {error}", f"{DISCARDED_TOPIC}: failed")
             for index in range(len(values)):
                 if index not in results.errors:
                     results.errors[index] = describe_error(error)
