@@ -89,6 +89,22 @@ def test_commands_take_absolute_paths_in_send_and_return(project, monkeypatch):
     assert "../far is" not in end.err
 
 
+@pytest.mark.parametrize("reading", ["cat ../far", "cat ../fa*", "cat ../f{}", "ls ../box", "ls ../box/"])
+def test_the_link_to_an_outside_path_does_not_pass_for_a_removed_input(reading, monkeypatch):
+    """The spare lay in the private copy, and its release could fail the next item."""
+    monkeypatch.setenv("ZLB_OVERLAY", "0")
+    write_files({"../far": "1", "../box/far": "2"})
+    end = zlb_run("--project", f"{reading} > out; false", ":::", "ar")
+    assert (end.code, "has removed" in end.err) == (6, False)
+    assert Path("out").read_text() in ("1", "far\n")
+
+
+def test_a_failed_item_says_why_its_files_are_not_returned():
+    end = zlb_run("--return", "out", "ln -s /dev/null out; false", ":::", "a")
+    assert end.code == 6
+    assert "a failed item's files are not returned: the output out is a link" in end.err
+
+
 MAIN = """
 import sys, zlb
 sys.path.append("../../shelf")

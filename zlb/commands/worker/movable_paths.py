@@ -9,6 +9,7 @@ from functools import lru_cache
 from zlb.calls.exchange.command_errors import LAST_ROUND
 from zlb.calls.exchange.host_variables import is_at_home
 from zlb.commands.requirements import ItemNeeds, RequiredPath, expand
+from zlb.commands.worker.outside_links import find_original_directory, locate
 from zlb.core.limits import COMPARED_ENTRIES_MAX
 from zlb.workspace.directory.running_call import running
 from zlb.workspace.moved_in.watch import Naming
@@ -46,12 +47,21 @@ def watch_for_moves(needs: ItemNeeds, values: Sequence[str], variables: Mapping[
             named.append(path)
     with running.call.unfollowed():
         for path in named:
-            watch.add(path, _find_naming(path, values))
+            watch.add(_locate_original(path), _find_naming(path, values))
         for pattern in patterns:  # last, because the first naming of a path counts
             naming = _find_naming(pattern, values)
-            watch.add_matches(pattern, Naming.OWN if naming is Naming.OWN else Naming.POSSIBLE)
+            watch.add_matches(_locate_originals(pattern), naming if naming is Naming.OWN else Naming.POSSIBLE)
         for pattern in removed:
-            watch.add_matches(pattern, Naming.POSSIBLE)
+            watch.add_matches(_locate_originals(pattern), Naming.POSSIBLE)
+
+
+def _locate_original(path: str) -> str:
+    """In a portable copy, `../raw` is a link that is removed after the item, which must not pass for a move."""
+    return locate(path, find_original_directory(path))
+
+
+def _locate_originals(pattern: str) -> str:
+    return locate(pattern, glob.escape(find_original_directory(pattern)))
 
 
 def _is_only_removed(required: RequiredPath, needs: ItemNeeds, values: Sequence[str]) -> bool:
