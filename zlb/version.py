@@ -1,3 +1,3 @@
 """The release number, in a module of its own so that every layer can import it."""
 
-__version__ = "0.15.0"
+__version__ = "0.16.0"
