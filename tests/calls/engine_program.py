@@ -114,7 +114,7 @@ def check_commands(address, home):
         wait_until(lambda: (home / "pid").exists() or process.poll() is not None)
         process.send_signal(signal.SIGTERM)
         said = process.stdout.read()
-        assert process.wait() == 130
+        assert process.wait() == 130, said
     assert re.fullmatch(rb"zlb: repeated 1 call \(1 after a machine left\).*\n", said), said
     command_line = Path("/proc", (home / "pid").read_text().strip(), "cmdline")
     wait_until(lambda: not (command_line.exists() and command_line.read_bytes()))
