@@ -74,7 +74,7 @@ export class KernelLoop {
     while (stopped < slice.count && hasRoom) {
       const count = Math.min(slice.part, slice.count - stopped);
       const records_max = this.program.records_max - records.length;
-      this.set({ start: start + BigInt(stopped), count, records_max, hits_max: slice.enough - hits, checksum: 0 });
+      this.set({ start: start + BigInt(stopped), count, records_max, hits_max: slice.enough - hits });
       stopped += Number(this.call(this.frame.byteOffset));
       for (let index = 0; index < this.get("record_count"); index++) {
         const result = this.records[2 * index + 1];

@@ -149,7 +149,7 @@ class NativeLoop:
         )
 
         def run(start: int, stop: int, hits_max: int, records_max: int, floor: int = 0) -> Batch:
-            frame.start, frame.count, frame.checksum = start, stop - start, 0
+            frame.start, frame.count = start, stop - start
             frame.hits_max, frame.records_max = min(hits_max, records_max), records_max
             frame.floor = floor
             began_ns = thread_time_ns()
