@@ -3,11 +3,14 @@
 import importlib
 import subprocess
 import sys
+from contextlib import nullcontext
 
 import numpy as np
 import pytest
 
+import zlb
 from zlb.calls.program.common import module_digests
+from zlb.calls.program.common.imports import ProgramFinder
 from zlb.calls.program.common.module_digests import TooLarge, VariableEncoder
 from zlb.calls.program.submitter.watched_modules import WatchedModule
 
@@ -72,3 +75,10 @@ def test_only_variables_that_have_changed_are_compared_again(tmp_path, monkeypat
     watched.compare(dict(watched.find_changes()), {})
     settings.SIZES.append(2)
     assert watched.find_changes() == {("watched_settings", "", "SIZES"): [1, 2]}
+
+
+def test_a_worker_never_takes_zlb_for_a_module_of_the_program(tmp_path):
+    """With `python -m zlb` and `multiprocessing`, a checkout's `zlb/__main__.py` is sent as `__mp_main__`."""
+    finder = ProgramFinder(str(tmp_path), lambda path: False, nullcontext, {})
+    finder.sent.add("zlb")
+    assert finder.find_spec("zlb.version", zlb.__path__) is None

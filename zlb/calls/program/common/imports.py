@@ -122,6 +122,8 @@ class ProgramFinder:
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
+        if name.partition(".")[0] == "zlb":  # under `python -m zlb`, its `__main__.py` may be among `sent`
+            return None
         spec = self._find_own(name, path) or ask_later_finders(self, name, path, target)
         if spec is None:
             return None
