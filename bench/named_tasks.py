@@ -74,7 +74,7 @@ def main(count: int, slots: int, rounds: int, seconds: float, save: bool) -> Non
             zlb.Grid(*[peer.endpoint for peer in peers], state_dir=state_dir) as grid,
         ):
             measures = {
-                "named task": partial(measure, grid, "nap", seconds),
+                "named task": partial(measure, grid, "time:nap", seconds),
                 "function": partial(measure, grid, time.sleep, seconds),
             }
             found = common.measure_parts(measures, list(measures), rounds)
