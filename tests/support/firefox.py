@@ -27,7 +27,9 @@ ENTER = "\ue007"
 
 @contextmanager
 def open_firefox(home: Path) -> Iterator[str]:
-    """Yield the URL of its WebSocket. Use it in a network namespace, because Firefox calls home."""
+    """Yield the URL of its WebSocket. It resolves no names, so that it cannot call home."""
+    with (home / "user.js").open("a") as preferences:
+        preferences.write('user_pref("network.dns.disabled", true);\n')
     command = [FIREFOX, "--headless", "--no-remote", "--profile", str(home), "--remote-debugging-port=0"]
     log = home / "log"
     with (
