@@ -6,6 +6,7 @@ its checkout.
 
 import os
 import statistics
+import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -25,11 +26,12 @@ BURST_CALLS_PER_SECOND = 2_000
 
 
 def install_task(site: Path) -> None:
-    """Give the peers `time.sleep` as the named task `nap`."""
+    """Give the peers and this process `time.sleep` as the named task `nap`."""
     metadata = site / "naps-1.dist-info"
     metadata.mkdir()
     (metadata / "METADATA").write_text("Metadata-Version: 2.1\nName: naps\nVersion: 1\n")
     (metadata / "entry_points.txt").write_text("[zlb.tasks]\nnap = time:sleep\n")
+    sys.path.append(str(site))
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (os.getenv("PYTHONPATH"), str(site))))
 
 
@@ -74,7 +76,7 @@ def main(count: int, slots: int, rounds: int, seconds: float, save: bool) -> Non
             zlb.Grid(*[peer.endpoint for peer in peers], state_dir=state_dir) as grid,
         ):
             measures = {
-                "named task": partial(measure, grid, "time:nap", seconds),
+                "named task": partial(measure, grid, "nap", seconds),
                 "function": partial(measure, grid, time.sleep, seconds),
             }
             found = common.measure_parts(measures, list(measures), rounds)
