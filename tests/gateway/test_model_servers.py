@@ -24,6 +24,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.timeout(900)]
 
 PROGRAM = shutil.which("llama-server") or shutil.which(Path.home() / ".cache/zlb/llama.cpp/bin/llama-server")
 TOKENS = 30
+ABANDONED_TOKENS = 200
 
 
 class ModelServer:
@@ -47,7 +48,7 @@ class ModelServer:
         self.process.wait()
 
     def count_peak(self):
-        """Return the most requests that it has worked on at once. Polling /metrics would keep it from cancelling."""
+        """Return the most requests that it has worked on at once."""
         events = re.findall(r"processing task|stop processing", self.log.read_text())
         return max(accumulate(1 if event == "processing task" else -1 for event in events))
 
@@ -63,6 +64,7 @@ class Desk:
         self.gossip.reverse()
         words = [f"--backends-file={self.listed}", "--check=/health", "--share-port", "--drain-timeout=10m"]
         words += [f"--listen=127.0.0.1:{self.port}", f"--gossip=127.0.0.1:{self.gossip[0]}"]
+        words.append("--idle-timeout=10m")  # it would free the slot of a request that a slow server still has
         words += [f"--peer=127.0.0.1:{port}" for port in other.gossip]
         self.gateway, self.url, self.status, _ = start(self.spawn, *words)
 
@@ -87,7 +89,7 @@ def ask_impatiently(client, rng):
         complete(
             client,
             rng.choice(["large", "small"]),
-            max_tokens=1000,
+            max_tokens=ABANDONED_TOKENS,
             timeout=rng.uniform(0.2, 1),
             user="x" * 100_000,
         )
@@ -164,4 +166,5 @@ def test_patient_clients_are_served_through_overload_and_a_restart_of_everything
         task.result()
     print(f"{asked.count(ask_patiently)} patient and {asked.count(ask_impatiently)} impatient requests")
     assert [server.count_peak() for server in servers] == [server.slots for server in servers]
-    assert any("cancel task" in server.log.read_text() for server in servers)
+    logs = "".join(server.log.read_text() for server in servers)
+    assert re.search(rf" eval time = .* {ABANDONED_TOKENS} tokens", logs) and "cancel task" not in logs
