@@ -108,6 +108,8 @@ def test_another_process_has_the_same_hits_or_refuses_a_hash(load):
         ("A, B = {'a'}, {'b'}", "str(A | B)", "order of a set"),
         ("", "[c for c in {'a', 'b'}][0]", "order of a set"),
         ("", "set(str(n)).pop()", "order of a set"),
+        ("def f(n):\n    a, b = 0, set(str(n))\n    return ''.join(b)", "f(n)", "order of a set"),
+        ("def f(n):\n    a, b = *(), {str(n)}, 0\n    return ''.join(a)", "f(n)", "order of a set"),
         ("", "max(set(str(n)), key=str(n).count)", "order of a set"),
         (
             "def first(items):\n    for item in items:\n        return item",
@@ -141,6 +143,7 @@ def test_what_could_differ_elsewhere_stays_here(load, setup, result, said):
         ),
         ("", "sum(int(c) for c in set(str(n))) + len(list(set(str(n))))"),
         ("", "list({n % 9, n % 500, 8})[0]"),
+        ("def f(n):\n    seen, text = set(), str(n)\n    return len(seen) + len(''.join(text))", "f(n)"),
         ("import numpy as np\nA = np.zeros(4, object)[1:]", "A[1]"),
         ("class T:\n    a = 1\nA = T()", "eval('1') and str(A.a)"),
         ("class T:\n    a = 1\nA = [T()]", "eval('1') and A[0].a"),

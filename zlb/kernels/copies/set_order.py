@@ -136,6 +136,9 @@ class _SetFlow:
                 return getattr(parent, "test", None) is node or self._follow(root, parent)
             case ast.Assign(targets):
                 return all(self._assign(root, target) for target in targets)
+            case ast.Tuple():
+                target = self._find_target(parent, node)
+                return target is not None and self._assign(root, target)
             case ast.AnnAssign(target) | ast.AugAssign(target):
                 return self._assign(root, target)
             case ast.NamedExpr(target):
@@ -147,6 +150,14 @@ class _SetFlow:
             case ast.Call() if self._pass(parent, node):
                 return True
         return self._is_unordered(node)
+
+    def _find_target(self, values: ast.Tuple, value: ast.expr) -> ast.expr | None:
+        """Return what gets one value of an assignment such as `seen, total = set(), 0`."""
+        match self._parents[values]:
+            case ast.Assign([ast.Tuple(targets)]) if len(targets) == len(values.elts):
+                if not any(isinstance(one, ast.Starred) for one in (*targets, *values.elts)):
+                    return targets[values.elts.index(value)]
+        return None
 
     def _assign(self, root: Definition, target: ast.expr) -> bool:
         shared = {
