@@ -23,6 +23,10 @@ TAKE_READY = "(ready,) = {0}.get_ready()\n{0}.done(ready)\nreturn ready % 9 == 0
 DEFLATE = "return len({0}.compress(b'%d' % n) + {0}.flush(zlib.Z_SYNC_FLUSH)) == 9"
 LAZY = "global state\nif state is None:\n    state = [i * i for i in range(9)]\n"
 CARRIED = {
+    "result that only one branch stores": (
+        "state = [[]]",
+        "if n % 2:\n    state[0][:] = [n] * (n % 3)\n    return False\nreturn len(str(state)) - 4",
+    ),
     "count": ("state = 0", "global state\nif n % 3 == 0:\n    state += 1\n    return state == 80"),
     "sum": ("state = 0.0", "global state\nstate = state + n\nreturn state % 11 == 0"),
     "record": (
@@ -413,6 +417,10 @@ CARRIED = {
 }
 INDEPENDENT = {
     "table on first use": ("state = None", f"{LAZY}return any(state[i] == n for i in range(9))"),
+    "store in the last block, after a filter": (
+        "state = [{'nonce': 0}]",
+        "if n % 2:\n    return False\nstate[-1]['nonce'] = n\nreturn str(state).endswith('4}]')",
+    ),
     "table that is built already": ("state = [4]", f"{LAZY}return state[0] == n"),
     "table of a helper": (
         "A = B = None\ndef build(size):\n    rows = []\n    for i in range(size):\n        rows.append(i)\n"

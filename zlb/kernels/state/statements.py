@@ -55,7 +55,10 @@ class Statements:
             case ast.Import() | ast.ImportFrom():
                 self._run_import(node)
             case ast.Return(value):
-                self._flow.note("result", self._expressions.evaluate(value))
+                result = self._expressions.evaluate(value)
+                if frame.is_kernel:  # the search reads it now, whatever other returns have left unstored
+                    result = self._memory.read_whole(result)
+                self._flow.note("result", result)
                 self._flow.note("conditions", NOTHING)
                 frame.exits.append(self._memory.stored)
                 return False
