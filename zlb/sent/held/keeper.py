@@ -144,7 +144,7 @@ class SearchKeeper:
             return ""
         try:
             python = read_plan(self._locate().path, record.store_format).python
-        except FileNotFoundError:
+        except OSError:  # the runner reports a damaged plan, and the status must still show that
             return ""
         return "" if python == CURRENT.python else python
 
