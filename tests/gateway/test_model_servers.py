@@ -162,8 +162,11 @@ def test_patient_clients_are_served_through_overload_and_a_restart_of_everything
             old.popen.send_signal(signal.SIGTERM)
             assert old.popen.wait(ENOUGH_S) == 0
             await_progress()
-    for task in tasks:
-        task.result()
+        is_over.set()
+        for task in tasks:
+            task.result()
+        # A llama-server that is terminated during an abandoned request never exits.
+        wait_until(lambda: all(desk.shows(index, all_requests=0) for desk in desks for index in range(3)))
     print(f"{asked.count(ask_patiently)} patient and {asked.count(ask_impatiently)} impatient requests")
     assert [server.count_peak() for server in servers] == [server.slots for server in servers]
     logs = "".join(server.log.read_text() for server in servers)
