@@ -133,7 +133,9 @@ def test_a_map_of_named_tasks_outlives_submitter_coordinator_and_leader(
     monkeypatch.setitem(environment, "PYTHONPATH", words_package)
     grid = start_grid(spawn, tmp_path)
     (tmp_path / "submit_map.py").write_text(MAP % CALLS)
-    submitter = spawn(Process, "submit_map", *grid.endpoints, more={"PYTHONPATH": str(tmp_path)})
+    submitter = spawn(
+        Process, "submit_map", *grid.endpoints, more={"PYTHONPATH": f"{tmp_path}:{words_package}"}
+    )
     job = submitter.next()
     line = grid.until(job, lambda line: line.done > CALLS // 10)
     submitter.end(signal.SIGKILL)
