@@ -50,9 +50,10 @@ def test_the_generator_draws_every_choice():
     scenarios += [
         draw_scenario(seed, ["no-grid", "own-peer"], ["map"], in_the_way_of_idioms) for seed in range(900)
     ]
-    scenarios += [draw_scenario(seed, ["no-grid"], ["project commands"]) for seed in range(100)]
     parts = [part for one in scenarios for part in (one.work, one.morning, one.fault, one.shape)]
     parts += map(draw_search, range(300))
+    in_projects = (draw_scenario(seed, ["no-grid"], ["project commands"]) for seed in range(100))
+    parts += (Commands(script=one.work.script) for one in in_projects)  # one script needs a project
     for kind in (Commands, Map, Morning, Fault, Shape, Search):
         for field in list_choices(kind):
             drawn = {getattr(part, field.name) for part in parts if isinstance(part, kind)}
