@@ -22,7 +22,8 @@ from tests.modes.kernels.programs import draw_text_kernel
 from tests.support.skips import needs_programs
 from zlb.kernels.functions.compiler import module, sha_routines
 from zlb.kernels.functions.compiler.module import Frame
-from zlb.kernels.functions.native_loop import NativeLoop, optimise
+from zlb.kernels.functions.compiler.program import Program
+from zlb.kernels.functions.native_loop import optimise
 from zlb.kernels.hashes.codegen import search_loop
 from zlb.kernels.hashes.codegen.search_loop import FRAME, TEST_WORDS, LoopSpec
 from zlb.kernels.hashes.kernel import BLAKE2B, MD5, SHA1, SHA3_256, SHA256, SHA256D, SHA512, HashKernel
@@ -34,7 +35,7 @@ ASSEMBLER, LINKER, EMULATOR = "aarch64-linux-gnu-as", "aarch64-linux-gnu-ld", "q
 TRIPLE = "aarch64-unknown-linux-gnu"
 MEMORY_AT = 0x10000000
 ALIGNED = 64
-ARM_SEEDS = (0, 1, *range(7, 12), 14, 16, 17, 22, 26)
+ARM_SEEDS = (0, 1, *range(7, 12), 14, 17, 22, 26, 27)
 """Their kernels raise nothing, and call no C function."""
 
 pytestmark = [
@@ -203,13 +204,13 @@ def search_on_arm(kernel, start, count, tmp_path, monkeypatch, sha=None):
     monkeypatch.setattr(module, "list_supported", lambda: [VARIANTS["generic"]])
     monkeypatch.setattr(sha_routines, "choose_instructions", lambda: None)  # not those of this CPU
     programs = []
-    prepare_for_this_cpu = NativeLoop.__init__
+    format_module = Program.format_module
 
-    def note_program(loop, program, arena_bytes, **options):
+    def note_program(program, *arguments, **options):
         programs.append(program)
-        prepare_for_this_cpu(loop, program, arena_bytes, **options)
+        return format_module(program, *arguments, **options)
 
-    monkeypatch.setattr(NativeLoop, "__init__", note_program)
+    monkeypatch.setattr(Program, "format_module", note_program)
     kernel.prepare({}).search(start, start + count, np.zeros(1, np.uint8), count)  # widens its operations
     flow = programs[-1].flow
     flow.routines = {
